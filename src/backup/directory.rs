@@ -118,7 +118,11 @@ pub(super) fn check_image(
         return Err(Failure::new(Exit::Verification, message));
     }
     let id = &image.cluster_id;
-    let bad = |_| Failure::error(format!("{address} answered with a bad cluster id, {id:?}"));
+    let bad = |_| {
+        Failure::error(format!(
+            "server {address} sent an invalid cluster id, {id:?}"
+        ))
+    };
     id.parse().map_err(bad)
 }
 
@@ -260,7 +264,7 @@ impl Fetch {
             self.progress.set(done + at);
         }
         if at != bytes {
-            let why = format!("{name} ended after {at} of {bytes} bytes");
+            let why = format!("the download of {name} ended after {at} of {bytes} bytes");
             return Err(Failure {
                 is_outage: true,
                 ..Failure::new(Exit::Timeout, why)

@@ -147,7 +147,7 @@ impl Place {
             ),
             _ => (
                 format!("is encrypted with key {id}, but key {own} was given"),
-                "the key file whose first line has that id",
+                "the key file whose first line has the id of the required key",
             ),
         };
         Err(Failure::refused(format!("{self} {why}"))

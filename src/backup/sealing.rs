@@ -44,7 +44,8 @@ impl Key {
         {
             Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {
                 return Err(Failure::refused(format!(
-                    "{} exists, and is not overwritten because backups may need it",
+                    "{} exists, and is not overwritten because it may be the key of existing \
+                     backups",
                     path.display()
                 ))
                 .try_next("another file"));

@@ -78,7 +78,10 @@ impl Authority {
         let _lock = lock(dir)?;
         if [CA_KEY, CA_FILE].iter().any(|name| dir.join(name).exists()) {
             let failure = Failure::refused(format!("{} has a CA already", dir.display()));
-            return Err(failure.try_next("dos-cluster certs issue --help, or another --dir"));
+            return Err(failure.try_next(
+                "`dos-cluster certs issue` to get a certificate from that CA, or another --dir \
+                 for a new CA",
+            ));
         }
         let (key, certificate) = new_ca(cluster, &dir.join(CA_KEY))?;
         let authority = Self {
@@ -122,7 +125,7 @@ impl Authority {
             all.find(|(_, ca)| *ca.public_key().subject_public_key.data == *key.public_key_raw());
         found.ok_or_else(|| {
             anyhow!(
-                "the CA's key in {} belongs to no certificate in that directory's {CA_FILE}",
+                "the CA's key in {} does not match any certificate in that directory's {CA_FILE}",
                 self.dir.display()
             )
         })
@@ -159,7 +162,7 @@ impl Authority {
             return Ok(());
         }
         let message = format!(
-            "cannot renew {}: it was not issued in {}, the CA's directory",
+            "cannot renew {}: it was not issued by the CA in {}",
             path.display(),
             self.dir.display()
         );
@@ -194,7 +197,7 @@ impl Authority {
         self.outlast(valid_for)?;
         let (key, signed) = self
             .sign(order, valid_for)
-            .with_context(|| format!("cannot issue {}", order.path.display()))?;
+            .with_context(|| format!("cannot issue the certificate {}", order.path.display()))?;
         let certificate = Certificate::parse(signed.der()).map_err(Failure::error)?;
         let (key, signed) = (key.serialize_pem(), signed.pem());
         // IMPORTANT: recorded first, or there could be a certificate that nobody can revoke.
@@ -255,7 +258,7 @@ impl Authority {
         let is_added = next.exists() && self.ca_of(&read_key(&next)?).is_ok();
         let first = |step| {
             let failure = Failure::refused(format!(
-                "the CA in {} needs the step `{step}` first",
+                "the replacement of the CA in {} needs the step `{step}` first",
                 self.dir.display()
             ));
             Err(failure.try_next(format!(

@@ -115,7 +115,7 @@ struct JobArguments {
 impl JobArguments {
     fn job(self, verb: &str) -> Result<JobName, Failure> {
         let missing = || {
-            Failure::usage(format!("cannot {verb}: no job is named"))
+            Failure::usage(format!("cannot {verb}: no job was given"))
                 .try_next("dos-cluster worker list, to see the jobs")
         };
         self.place.or(self.named).ok_or_else(missing)

@@ -33,11 +33,14 @@ fn check(typed: &str, words: &[&str]) -> Result<(), Failure> {
     let word = words.first().copied().unwrap_or_default();
     let message = match typed {
         "" => format!("not confirmed, so nothing was changed: {word} was not typed"),
-        other => format!("not confirmed, so nothing was changed: {other:?} is not {word}"),
+        other => {
+            format!("not confirmed, so nothing was changed: you typed {other:?} instead of {word}")
+        }
     };
     Err(Failure {
         effect: Some(Effect::None),
-        ..Failure::new(Exit::Refused, message).try_next("the same with --yes, in a script")
+        ..Failure::new(Exit::Refused, message)
+            .try_next("the same with --yes, which skips the question")
     })
 }
 

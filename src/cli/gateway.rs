@@ -136,7 +136,7 @@ pub(super) async fn bind_for_node(listen: &LegacyListen) -> Result<Option<TcpLis
         Err(error) => Err(cannot_listen(
             address,
             &error,
-            "another --legacy-listen, or off",
+            "another --legacy-listen address, or --legacy-listen off",
         )),
     }
 }
@@ -145,8 +145,8 @@ async fn bind(address: &str) -> Result<TcpListener, Failure> {
     let bound = net::bind(address).await;
     bound.map_err(|error| {
         let next = if error.kind() == ErrorKind::AddrInUse {
-            "another --listen; but this gateway may be unnecessary, since a node or another \
-             gateway of this machine probably serves legacy workers there"
+            "another --listen, if you need this gateway: a node or another gateway probably \
+             serves legacy workers at that address already"
         } else {
             "another --listen"
         };
@@ -178,7 +178,8 @@ pub(super) fn start(
         Some(Role::Writer(own, _)) if own == job => {}
         Some(role) => {
             let message = format!(
-                "cannot serve legacy workers: the role writer of {job} is needed, and this certificate has the role {role}"
+                "cannot serve legacy workers: the gateway needs a certificate with the role \
+                 writer of {job}, but this one has the role {role}"
             );
             return Err(Failure::refused(message).try_next("another --job or --identity"));
         }
@@ -208,8 +209,8 @@ pub(super) async fn stop_in_order(gateway: Gateway) -> Result<Exit, Failure> {
     Err(Failure::new(
         Exit::Timeout,
         format!(
-            "stopped after waiting {within}, but some bytes from legacy workers are not durable; \
-             the workers will send them again"
+            "the gateway stopped although some bytes from legacy workers were still not durable \
+             after {within}; the workers will send them again"
         ),
     ))
 }

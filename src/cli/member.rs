@@ -92,7 +92,8 @@ fn check_formed(status: &pb::StatusResponse) -> Result<(), Failure> {
         return Ok(());
     }
     let address = &status.client_address;
-    let message = format!("node {address} waits: it is not a member of a cluster yet");
+    let message =
+        format!("node {address} waits to be admitted: it is not a member of a cluster yet");
     Err(Failure::new(Exit::Unhealthy, message).try_next("dos-cluster init --nodes HOST:PORT,..."))
 }
 

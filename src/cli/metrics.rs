@@ -55,7 +55,7 @@ pub(super) async fn bind(
              (only nodes can), so anyone could read the metrics"
         );
         return Err(Failure::usage(message).try_next(format!(
-            "{flag} 127.0.0.1:PORT, or --http-auth none to show them to everybody"
+            "{flag} 127.0.0.1:PORT, or --http-auth none to show the metrics to everybody"
         )));
     }
     let cannot = |error| {

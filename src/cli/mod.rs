@@ -240,7 +240,7 @@ fn run(context: &Context, command: Command) -> Result<Exit, Failure> {
     let runtime = runtime
         .enable_all()
         .build()
-        .context("cannot start the runtime")?;
+        .context("cannot start the async runtime")?;
     let ended = runtime.block_on(async {
         tokio::select! {
             ended = Box::pin(run_online(context, command)) => ended,

@@ -53,12 +53,12 @@ async fn bad_requests_are_refused_in_a_sentence_and_change_nothing() {
         b"lost",
     )
     .await;
-    let _ = output.exits_with(4, &["offset 999", "its tail is 6"]);
+    let _ = output.exits_with(4, &["offset 999", "ends at offset 6"]);
     let read = ["journal", "read", "job/w/log", "--from", "7"];
     let _ = cluster
         .cli(&read)
         .await
-        .exits_with(4, &["offset 7 is beyond the end, 6"]);
+        .exits_with(4, &["offset 7 is beyond the end, which is at offset 6"]);
     let log = journal("job/w/log");
     let mut stream = RawAppend::open(cluster.nodes[1].address(), &log, 1, Some(6))
         .await

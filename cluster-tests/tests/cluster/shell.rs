@@ -110,7 +110,7 @@ async fn a_rotation_with_prune_keeps_the_recovery_line_and_one_with_rm_warns() {
 
     phase("the line still needs the old journal");
     let early = dos(&cluster, "journal prune job/w1/old --epoch 1").await;
-    let _ = early.exits_with(4, &["checkpoint 0:1 covers it", "old=0"]);
+    let _ = early.exits_with(4, &["checkpoint 0:1 needs it", "old=0"]);
 
     phase("the line has passed it");
     let _ = dos(&cluster, "checkpoint commit job/w2 2 --epoch 1")

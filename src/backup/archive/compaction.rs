@@ -28,7 +28,7 @@ const BOUNDS: Bounds = Bounds {
 impl From<Unfoldable> for Error {
     fn from(why: Unfoldable) -> Self {
         Self::BadRecords(Failure::error(format!(
-            "its records cannot be compacted: {why}"
+            "the worker's archived journal cannot be compacted: {why}"
         )))
     }
 }

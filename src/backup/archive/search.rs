@@ -275,7 +275,12 @@ impl Search {
             if choice.main == nth {
                 return Ok((
                     choice,
-                    unreadable.map(|it| format!("the bookmark may have been set again; {it}")),
+                    unreadable.map(|it| {
+                        format!(
+                            "the bookmark may have been moved to a later state, which cannot be \
+                             checked: {it}"
+                        )
+                    }),
                 ));
             }
         }
@@ -353,7 +358,7 @@ impl Search {
         let reader = &self.readers[nth];
         let last_ms = reader.newest?.segment.last_date.0;
         if at > last_ms && reader.chain.has_note(REMOVED) {
-            return Some("they are the last that were archived before the worker was removed");
+            return Some("nothing later was archived before the worker was removed");
         }
         after_last_change(last_ms, at, nth + 1 < self.readers.len())
     }
@@ -585,7 +590,8 @@ impl Search {
             false => When::At(nearest.unix_ms()),
         };
         format!(
-            "--nearest, for the nearest state that can be restored: that of {}, at --cluster {} --at {at}",
+            "--nearest, for the nearest state that can be restored, which is from {}; the same as \
+             --cluster {} --at {at}",
             exact_time(nearest.unix_ms()),
             id.cluster
         )
@@ -621,7 +627,10 @@ pub(super) fn after_last_change(
     has_later_chain: bool,
 ) -> Option<&'static str> {
     if at > last_ms && has_later_chain {
-        return Some("the worker's chain of uploads ends there, and a new one begins later");
+        return Some(
+            "the worker's uploads to the archive stopped before the requested time, and started \
+             afresh only later",
+        );
     }
     (at > last_ms + LOSS_MS).then_some(
         "the archive ends there, and cannot show whether the worker was idle or was no longer archived",

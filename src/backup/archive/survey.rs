@@ -174,8 +174,10 @@ impl Archive {
         let era = choice::newest_era(&clusters);
         let order = choice::succession(&clusters);
         order.map(|it| (it, era)).ok_or_else(|| {
-            let message =
-                format!("{self} was written by clusters that do not follow each other: choose one");
+            let message = format!(
+                "{self} was written by several clusters whose histories are separate or \
+                 overlap in time: choose one with --cluster"
+            );
             clusters
                 .iter()
                 .map(describe)
@@ -255,7 +257,7 @@ async fn workers_in(jobs: Vec<JobChain>) -> Result<u64, Error> {
 
 fn describe(cluster: &ClusterFacts) -> String {
     let origin = match cluster.origin {
-        None => "which cannot be read".into(),
+        None => "whose origin cannot be read".into(),
         Some(Origin { era: 0, .. }) => "which began empty".into(),
         Some(it) => format!("which was restored at {}", exact_time(it.restored_ms)),
     };

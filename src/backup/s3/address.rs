@@ -26,7 +26,8 @@ impl FromStr for Address {
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         if !is_label(bucket) || bucket.len() > 255 {
             return Err(format!(
-                "{bucket:?} is not a bucket name; the server's address belongs in AWS_ENDPOINT_URL"
+                "{bucket:?} is not a bucket name; if it is the S3 server's address, put that in \
+                 AWS_ENDPOINT_URL instead"
             ));
         }
         // A key has 1024 bytes at most.

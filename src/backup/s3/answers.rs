@@ -108,9 +108,9 @@ async fn check_listing(answer: HttpResponse) -> Result<HttpResponse, HttpError> 
         .map_err(|error| HttpError::new_boxed(HttpErrorKind::Interrupted, error))?
         .to_bytes();
     let page: Page = quick_xml::de::from_reader(&body[..])
-        .map_err(|_| wrong("something that is not a listing"))?;
+        .map_err(|_| wrong("something that is not a listing of S3 objects"))?;
     if page.is_truncated && page.next_continuation_token.is_empty() {
-        return Err(wrong("a part of a listing, and no token for the rest"));
+        return Err(wrong("a truncated listing that has no continuation token"));
     }
     let archived = page
         .contents

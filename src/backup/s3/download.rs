@@ -65,7 +65,8 @@ pub(crate) async fn download(
     }
     if let Some(first) = damaged.first() {
         let message = format!(
-            "the backup {} is corrupt: {} missing or changed, such as {} of {}",
+            "the backup {} is corrupt: {} missing or changed, such as the object {}, which is \
+             part of the file {}",
             backup.name,
             counted(damaged.len() as u64, "piece"),
             bucket.url(Folder::Data, &first.hash.to_string()),

@@ -155,10 +155,10 @@ impl<'a> Lock<'a> {
             }
         }
         let url = self.bucket.url(Folder::Locks, &self.name());
-        Err(
-            Failure::error(format!("the lock {url} was not renewed in time"))
-                .try_next("the same command again"),
-        )
+        Err(Failure::error(format!(
+            "this command stopped because it could not renew its lock, {url}, in time"
+        ))
+        .try_next("the same command again"))
     }
 }
 

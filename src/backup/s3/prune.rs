@@ -119,7 +119,9 @@ async fn run(
     };
     let mut catalog = Catalog::read(bucket).await?;
     if let Some(failure) = catalog.unreadable.pop() {
-        return Err(failure.after("nothing was removed, because that backup may need any piece"));
+        return Err(failure.after(
+            "nothing was removed, because it is not known which objects that backup needs",
+        ));
     }
     let clusters = catalog.backups.iter().map(|backup| backup.manifest.cluster);
     let (mut backups, mut damaged) = (Vec::new(), Vec::new());
@@ -160,8 +162,8 @@ async fn run(
                     .find(|name| !is_kept(name))
                 {
                     let message = format!(
-                        "no piece was removed, because the backup {} is listed and may need some \
-                         of them",
+                        "no backup data was removed, because the store unexpectedly lists the \
+                         backup {}, which may need that data",
                         bucket.url(Folder::Backups, &name)
                     );
                     return Err(Failure::error(message).try_next("the same command again"));
@@ -248,8 +250,8 @@ async fn confirm_loss(
         }
     }
     let message = format!(
-        "nothing was removed: the backup {} seems corrupt, but the pieces that seemed lost can be \
-         read",
+        "nothing was removed: the backup {} seems corrupt in the store's listing, but the objects \
+         that seemed lost can be read",
         backup.name
     );
     Err(Failure::error(message).try_next(format!(

@@ -160,7 +160,8 @@ fn meaning(status: u16, code: &str, message: &str) -> (Exit, Option<&'static str
             "new temporary keys, with their AWS_SESSION_TOKEN"
         }
         ("AccessDenied" | "AllAccessDisabled", _) => {
-            "keys that are allowed to do this, both by their own policy and by the bucket's"
+            "access keys that are allowed to do this, both by their own policy and by the \
+             bucket's"
         }
         (
             "AuthorizationHeaderMalformed"

@@ -151,7 +151,10 @@ impl Stored {
         let counts = manifest.files.iter();
         let counts = counts.map(|file| file.bytes.div_ceil(PIECE_BYTES as u64));
         if counts.fold(0, u64::saturating_add) != hashes.len() as u64 {
-            return Err(NotRead::Damaged("its pieces do not match its files".into()));
+            return Err(NotRead::Damaged(
+                "the number of data objects that it lists does not match the sizes of its files"
+                    .into(),
+            ));
         }
         let member = values("member = ").find_map(|member| member.parse().ok());
         Ok(Self {

@@ -93,7 +93,10 @@ impl Upload<'_> {
                         return Ok(stored);
                     }
                     let address = &self.bucket.address;
-                    Failure::error(format!("{address} has lost data during the backup"))
+                    Failure::error(format!(
+                        "some of the backup's data disappeared from {address} while the backup \
+                         was being made"
+                    ))
                 }
                 // Only the cluster's failures have an effect. Requests to the store were retried already.
                 Err(failure) if failure.effect.is_some() => failure,
@@ -118,8 +121,8 @@ impl Upload<'_> {
             return Ok(());
         }
         let message = format!(
-            "no backup was made: {} keeps the backup's pieces in an archive class, where they \
-             cannot be read",
+            "no backup was made: {} keeps the backup's data in an archive class (cold storage), \
+             where it cannot be read",
             self.bucket.address
         );
         Err(Failure::new(Exit::Verification, message).try_next(ARCHIVE_ADVICE))
@@ -184,7 +187,9 @@ impl Upload<'_> {
             done += file.bytes;
         }
         self.await_transfers(0).await?;
-        let last = image.last.context("the member's image has no last entry")?;
+        let last = image.last.context(
+            "the server did not report the last Raft log entry that the backup includes",
+        )?;
         let last = crate::storage::wal::LogId {
             term: last.term,
             node_id: last.node_id,
@@ -215,7 +220,10 @@ impl Upload<'_> {
             }
         }
         if bytes != file.bytes {
-            let message = format!("{name} has {bytes} bytes, not {}", file.bytes);
+            let message = format!(
+                "the server sent {bytes} bytes of {name}, but had announced {}",
+                file.bytes
+            );
             return Err(Failure::new(Exit::Verification, message));
         }
         if !piece.is_empty() {
@@ -265,7 +273,7 @@ impl Upload<'_> {
         while self.transfers.len() > left
             && let Some(ended) = self.transfers.join_next().await
         {
-            let (bytes, was_unreadable) = ended.context("cannot upload")??;
+            let (bytes, was_unreadable) = ended.context("cannot upload the backup")??;
             self.uploaded += bytes;
             if was_unreadable && !mem::replace(&mut self.has_met_archive, true) {
                 self.say("note: some pieces are listed but cannot be read, as in an archive class; they are uploaded again");

@@ -301,7 +301,8 @@ impl Disaster<'_> {
 
     async fn align(&self, job: &mut Job) -> Result<(), Error> {
         if matches!(self.goal, Goal::Latest) {
-            job.doubt = (job.volumes.len() > 1).then(|| "each has its latest state".into());
+            job.doubt =
+                (job.volumes.len() > 1).then(|| "each worker gets its own latest state".into());
         } else if job.is_aligned {
             let at_any_cost = matches!(self.goal, Goal::Cut { at_any_cost: true });
             let cuts = Cuts::of(job.archived.as_ref());

@@ -193,7 +193,8 @@ impl Which {
         let found = match opener.open(self.source, None).await? {
             Opened::Archive(_) if self.backup.is_some() => {
                 return Err(Failure::usage(
-                    "--backup is for full backups: an archive takes --at",
+                    "--backup is for full backups, but this location holds an archive: choose a \
+                     state with --at",
                 ));
             }
             Opened::Archive(commands) => Found::Archive(archive::Commands {
@@ -207,17 +208,19 @@ impl Which {
             }),
             _ if self.nearest => {
                 return Err(Failure::usage(
-                    "--nearest is for an archive: full backups take --backup",
+                    "--nearest is for an archive, but this location holds no archive; to choose a \
+                     full backup in S3, use --backup",
                 ));
             }
             _ if self.cluster.is_some() => {
                 return Err(Failure::usage(
-                    "--cluster is for an archive: full backups take --backup",
+                    "--cluster is for an archive, but this location holds no archive; to choose a \
+                     full backup in S3, use --backup",
                 ));
             }
             Opened::Directory(_) if self.backup.is_some() => {
                 return Err(Failure::usage(
-                    "--backup is for S3: a directory holds one backup",
+                    "--backup is for S3: a directory holds only one backup, so leave the flag out",
                 ));
             }
             Opened::Directory(dir) => {
@@ -309,7 +312,8 @@ impl Verb {
         let context = opener.context;
         let no_archive = |dir: PathBuf| {
             Failure::usage(format!(
-                "{} holds no archive; expected s3://BUCKET/PREFIX",
+                "{} holds no archive; this command needs an archive's directory or \
+                 s3://BUCKET/PREFIX",
                 dir.display()
             ))
         };
@@ -431,7 +435,8 @@ async fn restore_cluster(
         }
         Found::Backup(_) if at.is_some() => {
             return Err(Failure::usage(
-                "--at cannot be used with --data-dir: a full backup holds only one point in time",
+                "--at cannot be used to restore a whole cluster (--data-dir) from a full backup, \
+                 which holds only one point in time",
             ));
         }
         Found::Backup(source) => *source,

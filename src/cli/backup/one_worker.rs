@@ -86,7 +86,8 @@ impl OneWorker {
             Some(At::Time(when) | At::Either(_, when)) => Some(when),
             Some(At::Point(_)) => {
                 return Err(Failure::usage(
-                    "an archive has no checkpoints of a worker of `run`: give --at a time or a bookmark",
+                    "an archive has no checkpoints for workers of `run`, so --at must be \
+                     `latest`, a time or a bookmark",
                 ));
             }
         };

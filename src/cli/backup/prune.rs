@@ -86,7 +86,8 @@ fn describe(removed: &RemovedWorker, dry_run: bool) -> String {
         Fate::Kept => "is kept: --discard-removed deletes it",
         Fate::Recent => "is kept: --discard-removed deletes it once --keep-within has passed",
         Fate::HidesEarlier => {
-            "is kept, or a restore would bring back its earlier chain: first delete that chain's folder, which `backup list -o json` names"
+            "is kept, because a restore would otherwise bring the worker back from its earlier \
+             uploads: first delete their folder, which `backup list -o json` names"
         }
     };
     format!(

@@ -197,11 +197,12 @@ impl Issue {
         let role = match (self.role, self.job) {
             (RoleName::Writer, Some(job)) => Role::Writer(job, self.worker),
             (RoleName::Writer, None) => {
-                return Err(Failure::usage("the role writer needs --job or JOB/WORKER"));
+                return Err(Failure::usage("--role writer needs --job or JOB/WORKER"));
             }
             (_, Some(_)) => {
                 return Err(Failure::usage(
-                    "--job applies only to the role writer: the other roles are for the whole cluster",
+                    "--job applies only to --role writer: the other roles are for the whole \
+                     cluster",
                 ));
             }
             (RoleName::Node, _) => Role::Node,
@@ -222,8 +223,8 @@ impl Issue {
             }
             _ => {
                 return Err(Failure::usage(
-                    "HOST and --also apply only to the role node; name a client's certificate \
-                     file with --out",
+                    "HOST and --also apply only to --role node; name a client's certificate file \
+                     with --out",
                 ));
             }
         };

@@ -66,8 +66,8 @@ impl Revoke {
                     path.display()
                 ));
                 return Err(failure.try_next(format!(
-                    "the --endpoints and --identity of the \
-                    certificate's own cluster, or --serial {} to revoke it here",
+                    "the --endpoints and --identity of the cluster that the certificate belongs \
+                     to, or --serial {} to revoke it in this cluster anyway",
                     certificate.serial
                 )));
             }
@@ -98,7 +98,7 @@ impl Revoke {
             client.revoke(serial).await.map_err(|error| match done {
                 0 => Failure::from(error),
                 _ => Failure::from(error).after(&format!(
-                    "revoked before that: {}",
+                    "these certificates were revoked before the error: {}",
                     revoked[..done].join(", ")
                 )),
             })?;

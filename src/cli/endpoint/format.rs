@@ -77,7 +77,8 @@ pub(super) fn env(endpoints: &Endpoints) -> Result<Rendered, Failure> {
             let name = format!("DOS_ENDPOINT_{name}_{role_name}");
             if let Some((other, other_role)) = taken.insert(name.clone(), (worker, role)) {
                 let why = format!(
-                    "cannot write endpoints as env: {other} {other_role} and {worker} {role} are both {name}"
+                    "cannot write endpoints as env: role {other_role} of {other} and role {role} \
+                     of {worker} would both set the variable {name}"
                 );
                 let step = "--format json, or `endpoint render --worker` for each of them";
                 return Err(Failure::error(why).try_next(step));

@@ -118,7 +118,9 @@ impl Renderer {
         warnings: &mut BTreeSet<String>,
     ) -> Result<Vec<PathBuf>, Failure> {
         let Some(format) = &self.arguments.format else {
-            return Err(Failure::usage("cannot render endpoints: name a --format"));
+            return Err(Failure::usage(
+                "cannot render endpoints: --format is required",
+            ));
         };
         let Rendered { text, skipped } = match format {
             Format::Wallaroo => return self.write_wallaroo(endpoints, warnings),

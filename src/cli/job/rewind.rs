@@ -167,7 +167,10 @@ impl Attempt<'_> {
         let stopped = match (rewound, self.step(RewindStep::Start).await) {
             (Ok(stopped), Ok(_)) => stopped,
             (Err(failure), Ok(_)) => {
-                return Err(failure.after("the programs were told to start again"));
+                return Err(failure.after(
+                    "the job's programs, which were being stopped for the rewind, were told to \
+                     start again",
+                ));
             }
             (Err(failure), Err(_)) | (Ok(_), Err(failure)) => {
                 let failure = Failure {
@@ -177,7 +180,7 @@ impl Attempt<'_> {
                 let failure = failure
                     .after("the programs may still be stopped")
                     .try_next(again);
-                return Err(failure.try_next(format!("{undo}, to undo it")));
+                return Err(failure.try_next(format!("{undo}, to undo the rewind")));
             }
         };
 
@@ -199,7 +202,10 @@ impl Attempt<'_> {
                 .within(worker, "serve", control.await_start(&self.client, stat))
                 .await;
             serves.map_err(|failure| Failure {
-                message: format!("job {job} is rewound, but {}", failure.message),
+                message: format!(
+                    "job {job} is rewound, but may not be serving: {}",
+                    failure.message
+                ),
                 effect: Some(Effect::Unknown),
                 ..failure.try_next(rewound.undo.clone())
             })?;

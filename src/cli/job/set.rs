@@ -96,7 +96,9 @@ fn max_bytes(text: &str) -> Result<Bytes, String> {
             .parse()
             .is_ok_and(|bytes: u32| (1..1 << 20).contains(&bytes)) =>
         {
-            Err(format!("add a unit, as in {text}GiB"))
+            Err(format!(
+                "without a unit, this limit is less than 1 MiB; add a unit, as in {text}GiB"
+            ))
         }
         _ => match arguments::bytes(text) {
             Ok(bytes) => Ok(Bytes(Some(bytes))),

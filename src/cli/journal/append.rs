@@ -212,7 +212,8 @@ fn not_opened(journal: &JournalRef, error: ClientError) -> Failure {
     match at_tail {
         Some((at, tail)) => Failure {
             message: format!(
-                "cannot append to journal {journal} at offset {at}: its tail is {tail}"
+                "cannot append to journal {journal} at offset {at}: the journal ends at offset \
+                 {tail}"
             ),
             ..failure
         },
@@ -297,7 +298,7 @@ async fn kind_by_default(client: &Client, journal: &JournalRef) -> Result<Journa
         "ops" => Err(is_ops(journal)),
         "raw" => Ok(JournalKind::Raw),
         _ => Err(Failure::error(format!(
-            "journal {journal} is of a kind that this version does not know"
+            "journal {journal} is neither `ops` nor `raw`, the only kinds that this release knows"
         ))),
     }
 }
@@ -333,7 +334,7 @@ mod tests {
         assert_eq!(failure.exit, Exit::Refused);
         assert_eq!(
             failure.message,
-            "cannot append to journal tour/w1/notes at offset 9: its tail is 6"
+            "cannot append to journal tour/w1/notes at offset 9: the journal ends at offset 6"
         );
     }
 

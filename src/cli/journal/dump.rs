@@ -290,7 +290,7 @@ impl Dump {
             let message = format!("cannot replay into {}: it is not empty", to.display());
             return Err(Failure::refused(message)
                 .try_next("another directory")
-                .try_next("--force, to replay over what is there"));
+                .try_next("--force, to replay into it anyway, which may overwrite its files"));
         }
         Ok(PathMap {
             rebase: self

@@ -44,7 +44,7 @@ impl Read {
         if let Some(to) = self.to.filter(|to| *to < self.from) {
             let from = self.from;
             return Err(Failure::usage(format!(
-                "cannot read from {from} to {to}: the end is before the start"
+                "cannot read from offset {from} to offset {to}: the end is before the start"
             )));
         }
         let client = context.client()?;
@@ -124,8 +124,10 @@ impl Read {
 fn behind_the_end(journal: &JournalRef, from: u64, to: Option<u64>, tail: u64) -> Option<Failure> {
     let behind = [Some(from), to].into_iter().flatten();
     let behind = behind.filter(|offset| *offset > tail).min()?;
-    let message =
-        format!("cannot read journal {journal}: offset {behind} is beyond the end, {tail}");
+    let message = format!(
+        "cannot read journal {journal}: offset {behind} is beyond the end, which is at offset \
+         {tail}"
+    );
     Some(Failure::refused(message))
 }
 
@@ -143,7 +145,9 @@ mod tests {
             assert_eq!(failure.exit, Exit::Refused);
             assert_eq!(
                 failure.message,
-                format!("cannot read journal tour/w1/notes: offset {named} is beyond the end, 32")
+                format!(
+                    "cannot read journal tour/w1/notes: offset {named} is beyond the end, which is at offset 32"
+                )
             );
         }
     }

@@ -89,13 +89,13 @@ pub(super) async fn prune(
     }
 
     let message = format!(
-        "cannot prune journal {journal}: checkpoint {needed_by} covers it, and the recovery line has \
-         not passed that checkpoint"
+        "cannot prune journal {journal}: checkpoint {needed_by} needs it, and the recovery line \
+         has not passed that checkpoint"
     );
     Err(Failure::new(Exit::Refused, message)
         .try_next(format!(
-            "first `dos-cluster checkpoint commit {owner} ID {}=0 --epoch {epoch}`, where ID is a \
-             new checkpoint id and the offset 0 leaves the journal out",
+            "first `dos-cluster checkpoint commit {owner} ID {}=0 --epoch {epoch}`, with a new \
+             checkpoint id as ID, to make a checkpoint without this journal",
             journal.journal
         ))
         .try_next(format!(

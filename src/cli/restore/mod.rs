@@ -323,8 +323,8 @@ async fn dry_run(
 
 fn needs_copy() -> Failure {
     Failure::usage(
-        "--at with a bookmark or a time needs --copy, and one --worker; otherwise --at \
-        must be `latest`, `line` or the id of a checkpoint",
+        "--at with a bookmark or a time needs --copy, and works for only one worker at a time. \
+         Any other restore takes `latest`, `line` or the id of a checkpoint",
     )
     .try_next("the same with --copy, to get the files of that time")
     .try_next(

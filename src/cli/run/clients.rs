@@ -82,7 +82,11 @@ pub(super) fn host(text: &str) -> Result<String, String> {
             .parse()
             .is_ok_and(|it: std::net::IpAddr| it.is_unspecified()) =>
         {
-            Err("that address does not name one host".into())
+            Err(
+                "a wildcard address does not name one host; give an address at which standbys can \
+                 reach this host"
+                    .into(),
+            )
         }
         Ok(address) => Ok(format!("[{address}]")),
         Err(_) if (1..=240).contains(&text.len()) && text.chars().all(is_name) => {
@@ -112,17 +116,21 @@ impl Clients {
         }
         if self.fsync == Fsync::AtGate && self.publish.is_empty() {
             return Err(Failure::usage(
-                "--fsync at-gate needs a published port, or nothing would wait for the cluster",
+                "--fsync at-gate needs a published port: in this mode, the port's gate waits for \
+                 writes to be durable, and fsync does not",
             )
-            .try_next("--publish PUBLIC=LOCAL, or no --fsync"));
+            .try_next("add --publish PUBLIC=LOCAL, or leave out --fsync at-gate"));
         }
         for publish in &self.publish {
             let public = publish.public;
             if self.fsync == Fsync::AtGate && !publish.is_gated {
                 let message = format!(
-                    "--fsync at-gate needs the gate at {public}, or its clients could be told of commits that are then lost"
+                    "--fsync at-gate needs the gate at {public}, but that port has gate=off: \
+                     clients could be told of commits that are then lost"
                 );
-                return Err(Failure::usage(message).try_next("remove gate=off or --fsync at-gate"));
+                return Err(
+                    Failure::usage(message).try_next("remove either gate=off or --fsync at-gate")
+                );
             }
             if self.publish.iter().any(|other| other.leads_to(publish)) {
                 let message = format!(

@@ -69,7 +69,7 @@ impl Exec {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build();
-        let runtime = runtime.context("cannot start the runtime")?;
+        let runtime = runtime.context("cannot start the async runtime")?;
         let path = match (&self.worker, &self.through_ssh) {
             (Some(worker), _) => {
                 let mut ssh = runtime.block_on(Box::pin(self.route.exec(
@@ -110,9 +110,9 @@ impl Exec {
                 ..Failure::new(
                     Exit::Refused,
                     format!(
-                        "either the command in {dir} was ended with \
-                         the program that `run` supervises, or the command's last writes are not \
-                         known to be durable"
+                        "the command in {dir} may not have finished, and its last writes may be \
+                         lost: either it was killed when the worker's program stopped, or `run` \
+                         did not confirm that the writes are durable"
                     ),
                 )
                 .try_next("read the output of `run` on this host")

@@ -84,7 +84,9 @@ impl RunFlags {
 
     fn check(&self, run: &Run, hosts: usize) -> Result<(), Failure> {
         if run.deploy.is_some() {
-            return Err(Failure::usage("--deploy is set by this command itself"));
+            return Err(Failure::usage(
+                "--deploy is an internal flag that this command sets by itself: leave it out",
+            ));
         }
         if run.take_over {
             return Err(Failure::usage(
@@ -100,8 +102,8 @@ impl RunFlags {
             .flatten();
         if let Some(word) = words.find(|it| it.to_str().is_none()) {
             return Err(Failure::usage(format!(
-                "systemd takes only UTF-8, and the argument `{}` is not UTF-8; put it into a \
-                 script",
+                "the argument `{}` is not UTF-8, which systemd requires; put the command into a \
+                 script, and deploy that",
                 word.to_string_lossy()
             )));
         }
@@ -115,7 +117,8 @@ impl RunFlags {
                     .any(|it| !it.to_string_lossy().contains(HOST))
             {
                 return Err(Failure::usage(format!(
-                    "--{} must differ between the hosts: use {HOST} in it",
+                    "--{} must differ between the hosts: put {HOST} in its value, which is \
+                     replaced with each host's name",
                     id.replace('_', "-")
                 )));
             }

@@ -320,7 +320,7 @@ async fn pruning_keeps_days_and_weeks_the_last_good_backup_and_what_a_running_on
     site.s3.sees(2, "PUT /backups/prod/locks/").await;
     let _ = site.s3.request("DELETE", &key, b"").await.done();
     site.s3.heal();
-    let _ = create.await.unwrap().exits_with(0, &["has lost data"]);
+    let _ = create.await.unwrap().exits_with(0, &["data disappeared"]);
     site.done("verify").await;
 
     phase("nothing is removed while a manifest cannot be read");

@@ -507,7 +507,7 @@ async fn endpoints_are_written_for_other_programs_all_at_once_and_only_when_they
         let set = ["endpoint", "set", name, "control=h:1"];
         let _ = cluster.cli(&set).await.done();
     }
-    let both = "job/w-2 control and job/w.2 control are both DOS_ENDPOINT_W_2_CONTROL";
+    let both = "role control of job/w-2 and role control of job/w.2 would both set the variable DOS_ENDPOINT_W_2_CONTROL";
     let _ = render(&cluster, "env", &over).await.exits_with(1, &[both]);
     assert_eq!(std::fs::read_to_string(&older).unwrap(), "older");
 

@@ -561,7 +561,7 @@ async fn an_empty_cluster_does_not_hide_the_lost_one(cluster: &mut TestCluster, 
     host.fails(
         "sh a restore --data-dir /srv/x",
         4,
-        &["do not follow each other", "--cluster"],
+        &["separate or overlap in time", "--cluster"],
     )
     .await;
     assert_eq!(

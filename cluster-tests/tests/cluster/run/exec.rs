@@ -97,7 +97,7 @@ async fn a_command_runs_on_the_holder_as_the_programs_user() {
     a.sh(&format!("$BIN worker switchover shop/db; test ! -e {proc}"))
         .await;
     exec.signal(Signal::CONT);
-    exec.exits_with(4, "ended with the program").await;
+    exec.exits_with(4, "may not have finished").await;
     cluster.finish().await;
 }
 
@@ -126,7 +126,7 @@ async fn a_command_waits_for_the_cluster_and_is_frozen_and_killed_with_the_progr
     ))
     .await;
     drop(holder);
-    long.exits_with(4, "ended with the program").await;
+    long.exits_with(4, "may not have finished").await;
     a.sh(&format!(
         "test ! -e {proc}; $BIN restore shop/db --to /srv/out; grep late /srv/out/late"
     ))

@@ -146,10 +146,10 @@ async fn mistakes_with_files_are_named_and_cost_nothing() {
         .exits_with(4, &["exists already"]);
     let _ = admin(&cluster, "certs issue --role admin --job j --out j.pem")
         .await
-        .exits_with(2, &["only to the role writer"]);
+        .exits_with(2, &["only to --role writer"]);
     let _ = admin(&cluster, "certs renew other/admin.pem")
         .await
-        .exits_with(4, &["not issued in certs"]);
+        .exits_with(4, &["not issued by the CA in certs"]);
     for line in ["certs replace-ca switch", "certs replace-ca drop"] {
         let _ = admin(&cluster, line).await.exits_with(4, &["`add` first"]);
     }

@@ -250,10 +250,12 @@ impl JobUploader {
     async fn put(&self, name: ManifestName, manifest: &Manifest) -> Result<(), Stop> {
         let bytes = manifest.encoded_len() as u64;
         if bytes > MANIFEST_BYTES_MAX {
-            let failure =
-                Failure::error("the job has too many checkpoints for one manifest of the archive");
+            let failure = Failure::error(
+                "the job has too many checkpoints to be archived: their list exceeds the size \
+                 limit of a manifest",
+            );
             return Err(failure
-                .try_next("job set --keep-checkpoints, with a lower number")
+                .try_next("dos-cluster job set JOB --keep-checkpoints COUNT, with a lower count")
                 .into());
         }
         let _memory = self.shared.limits.request(bytes).await;

@@ -61,7 +61,9 @@ async fn find(archive: &Archive, name: &str) -> Result<(), String> {
     };
     match is_there {
         Ok(true) => Ok(()),
-        Ok(false) => Err(format!("its own {archive} lacks them")),
+        Ok(false) => Err(format!(
+            "they are missing from {archive} as that member sees it"
+        )),
         Err(error) => Err(explain(&error.for_server())),
     }
 }
