@@ -152,7 +152,7 @@ impl Serve {
                 let text = String::from_utf8(bytes).map_err(|error| {
                     let at = error.utf8_error().valid_up_to();
                     Failure::usage(format!(
-                        "cannot use {}: it is not UTF-8 at byte {at}",
+                        "cannot use {}: it has invalid UTF-8 at byte {at}",
                         path.display()
                     ))
                 })?;
@@ -210,7 +210,7 @@ fn fatal(fault: &Fault) -> Failure {
             path,
             source,
         }) if source.kind() == ErrorKind::PermissionDenied => Failure::error(format!(
-            "cannot {operation} {}: {source}; check owner and mode",
+            "cannot {operation} {}: {source}; check its owner and permissions",
             path.display()
         )),
         Fault::Certificate(why) => Failure::usage(why),
@@ -228,8 +228,8 @@ async fn run_until(
             Ok(()) => Ok(Exit::Done),
             Err(fault) => Err(fatal(&fault)),
         },
-        () = hurry => Err(Failure::error("stopped by a second signal before the graceful shutdown \
-            had finished; nothing acknowledged is lost")),
+        () = hurry => Err(Failure::error("a second signal stopped the server before its graceful \
+             shutdown had finished; no acknowledged write is lost")),
     }
 }
 
@@ -243,7 +243,7 @@ fn start_again() -> Failure {
         .arg0(std::env::args_os().next().unwrap_or_default())
         .args(std::env::args_os().skip(1))
         .exec();
-    Failure::error(format!("cannot start again: {error}")).try_next("start the node again")
+    Failure::error(format!("cannot restart the node: {error}")).try_next("start the node again")
 }
 
 /// A panic is a bug; a node that has met one must not go on answering.
@@ -384,7 +384,7 @@ mod tests {
         }));
         assert_eq!(
             denied.message,
-            "cannot open /d/LOCK: permission denied; check owner and mode"
+            "cannot open /d/LOCK: permission denied; check its owner and permissions"
         );
     }
 

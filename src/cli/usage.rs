@@ -39,7 +39,7 @@ impl Help {
         words.extend(self.words);
         words.push("--help".into());
         let Err(error) = help::parse(words) else {
-            return Err(Failure::error("the help was not found"));
+            return Err(Failure::error("there is no help for that command"));
         };
         if error.kind() != ErrorKind::DisplayHelp {
             return Err(failure(&error));

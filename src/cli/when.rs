@@ -27,7 +27,10 @@ fn when(text: &str) -> Result<When, String> {
     let now = Timestamp::from_millisecond(time::unix_millis().cast_signed());
     let local = || {
         TimeZone::try_system().map_err(|error| {
-            format!("the local time zone is unknown ({error}): add Z for UTC, or an offset")
+            format!(
+                "the local time zone is unknown ({error}): end the time with Z for UTC, or \
+                 with an offset such as +01:00"
+            )
         })
     };
     parse(text, now.unwrap_or_default(), local)
@@ -53,7 +56,7 @@ fn parse(
         Some(seconds) => {
             let time = seconds.parse().ok().map(Timestamp::from_second);
             time.and_then(Result::ok)
-                .ok_or("@ must be followed by the seconds since 1970")?
+                .ok_or("@ must be followed by a Unix time in seconds")?
         }
         None if humantime::parse_duration(&text).is_ok() => {
             return Err(format!("that is a length of time: write '{text} ago'"));
@@ -106,7 +109,8 @@ fn on_the_clock(
             "{civil} does not exist in the local time zone, because the clocks were put forward"
         )),
         AmbiguousOffset::Fold { before, after } => Err(format!(
-            "{civil} came twice here, because the clocks were put back: write {civil}{before} for the first, or {civil}{after}"
+            "{civil} occurs twice in the local time zone, because the clocks were put back; write \
+             {civil}{before} for the first, or {civil}{after} for the second"
         )),
     }
 }
@@ -125,12 +129,12 @@ fn day(text: &str, today: Date) -> Result<Date, String> {
         ["today"] => Ok(today),
         ["yesterday"] => today.yesterday().map_err(|error| error.to_string()),
         [year, _, _] if year.len() == 4 => {
-            numbers().ok_or_else(|| format!("there is no day {text}"))
+            numbers().ok_or_else(|| format!("{text} is not a valid date"))
         }
         [_, _, _] => Err(format!(
-            "in {text}, the day or the month may come first: begin with the year, as in 2026-12-26"
+            "the date {text} is ambiguous; begin with the year, as in 2026-12-26"
         )),
-        _ => Err(format!("that is not a time; {EXAMPLES}")),
+        _ => Err(format!("the format is not recognised; {EXAMPLES}")),
     }
 }
 
@@ -173,7 +177,8 @@ fn fixed(zone: &str) -> Result<TimeZone, String> {
     let offset = seconds().and_then(|seconds| Offset::from_seconds(seconds).ok());
     offset.map(TimeZone::fixed).ok_or_else(|| {
         format!(
-            "the zone {} is not known, or not the same everywhere: give its offset, as in +01:00, or none for local time",
+            "the time zone {} is unknown or ambiguous; give an offset such as +01:00, or omit the \
+             zone for local time",
             zone.to_uppercase()
         )
     })
@@ -195,7 +200,9 @@ pub(super) fn bookmark(text: &str) -> Result<String, String> {
         || day(&lower, Date::ZERO).is_ok()
         || humantime::parse_duration(&lower).is_ok();
     if is_time || arguments::restore_point(&lower).is_ok() {
-        return Err("--at would take that for a time or a checkpoint; choose another name".into());
+        return Err(
+            "--at would read this name as a time or a checkpoint; choose another name".into(),
+        );
     }
     let rule = "a name has up to 64 letters, digits, '.', '_' and '-', with at least one letter, and begins with a letter or digit";
     is_bookmark_name(text)
@@ -207,7 +214,10 @@ pub(super) fn bookmark(text: &str) -> Result<String, String> {
 pub(super) fn at(text: &str) -> Result<At, String> {
     if let Some(position) = text.strip_prefix(POSITION) {
         let position = position.parse().map_err(|_| {
-            format!("{POSITION} must be followed by a number, as `worker changes` prints it")
+            format!(
+                "`{POSITION}` must be followed by a number; `dos-cluster worker changes` \
+                 lists the positions"
+            )
         })?;
         return Ok(At::Time(When::Position(position)));
     }
@@ -218,7 +228,10 @@ pub(super) fn at(text: &str) -> Result<At, String> {
         (Ok(point), Ok(when)) => Ok(At::Either(point, when)),
         (Ok(point), Err(_)) => Ok(At::Point(point)),
         (Err(_), Ok(when)) => Ok(At::Time(when)),
-        (Err(point), Err(time)) => Err(format!("{point}, or a time: {time}")),
+        (Err(_), Err(time)) => Err(format!(
+            "expected a time, a bookmark, a checkpoint id (42 or 0:42), `latest` or `line`. If you \
+             meant a time: {time}"
+        )),
     }
 }
 
@@ -297,8 +310,8 @@ impl At {
         match point {
             None => Ok((RestorePoint::Latest, Some(when))),
             Some(RestorePoint::Checkpoint(id)) if doubts => Err(Failure::usage(format!(
-                "--at {id} is both a time of day and a checkpoint of worker {worker}: add the seconds for the time, or write {}:0{} \
-                 for the checkpoint",
+                "--at {id} could mean a time of day or a checkpoint of worker {worker}. For the \
+                 time, add the seconds. For the checkpoint, write {}:0{}",
                 id.rollback_epoch,
                 format_args!("{:02}", id.number)
             ))),
@@ -352,13 +365,13 @@ mod tests {
     #[test]
     fn what_could_mean_several_times_or_none_is_refused_with_the_reason() {
         for (text, reason) in [
-            ("2026-10-25 02:30", "came twice"),
+            ("2026-10-25 02:30", "occurs twice"),
             ("2026-03-29 02:30", "put forward"),
             ("2026-12-26", "whole day"),
             ("yesterday", "whole day"),
-            ("01/02/2026 09:14", "the day or the month"),
-            ("2026-02-30 09:14", "no day"),
-            ("09:14 CST", "not the same everywhere"),
+            ("01/02/2026 09:14", "is ambiguous"),
+            ("2026-02-30 09:14", "not a valid date"),
+            ("09:14 CST", "unknown or ambiguous"),
             ("25:00", "not a time of day"),
             ("10m", "write '10m ago'"),
             ("ago", "write it as"),

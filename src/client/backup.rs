@@ -21,7 +21,7 @@ use crate::{
 const MAKE_WITHIN: Duration = Duration::from_mins(5);
 /// How long a member may take for the next part of a file; for the first one it may have to read the whole file.
 const SILENCE_MAX: Duration = Duration::from_mins(1);
-const OLDER: &str = "it runs a version that makes no backups: upgrade that server";
+const OLDER: &str = "this server's version does not support backups: upgrade it";
 
 /// An image, and the member that has it.
 #[derive(Debug, Clone)]
@@ -118,7 +118,8 @@ impl Client {
                 worst = Some(failure);
             }
         }
-        let worst = worst.unwrap_or_else(|| Failure::bad_answer("no member is known"));
+        let worst = worst
+            .unwrap_or_else(|| Failure::bad_answer("this client knows no member of the cluster"));
         // A backup changes nothing.
         let what = "begin a backup".to_owned();
         Err(worst.into_error(what, tried, began.elapsed(), Effect::None))
@@ -223,7 +224,7 @@ impl BackupFileReader {
                 return Ok(Some(BackupPart::Data(part.data)));
             }
             Some(Some(Ok(_))) => {
-                let why = "a part was corrupted in transit";
+                let why = "part of the file was corrupted in transit";
                 Failure::new(FailureKind::Damaged, Effect::None, why)
             }
             Some(Some(Err(status))) => failure(&status),

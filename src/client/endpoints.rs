@@ -139,7 +139,10 @@ impl EndpointWatch {
                 }
                 Ok(None) => {
                     let address = address.clone();
-                    self.lost(&address, &Failure::lost("the watch ended".to_owned()));
+                    self.lost(
+                        &address,
+                        &Failure::lost("the node stopped sending updates".to_owned()),
+                    );
                     continue;
                 }
                 Err(_) => {

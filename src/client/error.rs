@@ -56,7 +56,7 @@ impl Tried {
 impl fmt::Display for Tried {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.0.is_empty() {
-            return f.write_str("no node was tried");
+            return f.write_str("no further details");
         }
         for (index, (address, reason)) in self.0.iter().enumerate() {
             let separator = if index == 0 { "" } else { "; " };
@@ -72,7 +72,7 @@ pub enum ClientError {
     /// The cluster refused.
     #[error("{rejected}{}", match .effect {
         Effect::None => "",
-        Effect::Unknown => " (an earlier attempt of this call got no answer and may have been carried out)",
+        Effect::Unknown => " (an earlier attempt got no answer, and may have been carried out)",
     })]
     Rejected {
         /// The reason.
@@ -82,7 +82,8 @@ pub enum ClientError {
     },
     /// No endpoint could be reached.
     #[error(
-        "cannot {what}: cannot connect to the cluster ({tried}); check the endpoints, and that the nodes run"
+        "cannot {what}: cannot connect to the cluster ({tried}); check that the endpoints are \
+         correct and the nodes are running"
     )]
     CannotConnect {
         /// The call, as verb and object.
@@ -106,7 +107,8 @@ pub enum ClientError {
     },
     /// Nodes answer, but do not serve: they are starting or stopping, wait for `init`, or have no leader.
     #[error(
-        "cannot {what}: {reason} ({tried}); `dos-cluster status` shows what the nodes wait for"
+        "cannot {what}: {reason} ({tried}); `dos-cluster status` shows what the nodes are waiting \
+         for"
     )]
     NotReady {
         /// The call, as verb and object.
@@ -129,7 +131,7 @@ pub enum ClientError {
     /// There was no answer in time, or the connection broke before the answer.
     #[error("cannot {what}: no answer within {after:.1?} ({tried}){}", match .effect {
         Effect::None => "; nothing was changed",
-        Effect::Unknown => "; the request may have been carried out: check that before trying again",
+        Effect::Unknown => "; the request may have been carried out: check whether it was before you repeat it",
     })]
     Timeout {
         /// The call, as verb and object.
@@ -145,7 +147,8 @@ pub enum ClientError {
     /// have carried the call out.
     #[error("cannot {what}: {reason}{}", match .effect {
         Effect::None => "",
-        Effect::Unknown => "; the request, or part of it, may have been carried out: check that before trying again",
+        Effect::Unknown => "; the request, or part of it, may have been carried out: check \
+             whether it was before you repeat it",
     })]
     Failed {
         /// The call, as verb and object.
@@ -218,8 +221,8 @@ pub enum ClientError {
     },
     /// The end of the journal was cut off during a read, so bytes that were read already may be gone.
     #[error(
-        "journal {journal} was cut while it was read (by a rollback, a takeover, a truncation or a \
-         removal): read it again from the start"
+        "journal {journal} was shortened or replaced during the read, for example by a rollback or \
+         a takeover; read it again from the start"
     )]
     JournalCut {
         /// The journal.
@@ -228,10 +231,10 @@ pub enum ClientError {
     /// A reopened append stream found a tail that its own bytes cannot explain: the cluster broke a promise, or somebody else
     /// wrote.
     #[error(
-        "the append stream of journal {journal} cannot go on: the journal ends at offset {tail} in \
-         the cluster, but {durable} bytes were acknowledged as durable and {sent} were sent; keep \
-         the local files. If the cluster was recovered or restored from a backup, restart the \
-         worker, which sends the rest again. If not, find out who else writes to the journal"
+        "cannot append to journal {journal}: the cluster has {tail} bytes of it, but this writer \
+         has sent {sent}, of which {durable} were acknowledged as durable. Keep the local files. \
+         If the cluster was recovered or restored from a backup, restart the worker to resend the \
+         missing data. Otherwise, find out who else writes to the journal"
     )]
     TailMismatch {
         /// The journal.
@@ -245,10 +248,12 @@ pub enum ClientError {
     },
     /// Somebody else opened the journal for appending, under the same epoch.
     #[error(
-        "the append stream of journal {journal} ({held}) {}", if .newest.writer.0 < .held.writer.0 {
-            format!("cannot go on: a cluster rollback has returned the journal to {newest}; keep the local files and restart the worker, which sends the rest again")
+        "this writer ({held}) can no longer append to journal {journal}: {}", if .newest.writer.0 < .held.writer.0 {
+            format!("a cluster rollback has returned the journal to an earlier state ({newest}). \
+                 Keep the local files, and restart the worker to resend the missing data")
         } else {
-            format!("is fenced: {newest} was opened by someone else under the same epoch; only one process may write as this worker")
+            format!("it is fenced, because someone else ({newest}) has opened the journal. Only \
+                 one process may write as this worker")
         }
     )]
     Superseded {
@@ -261,8 +266,8 @@ pub enum ClientError {
     },
     /// The append stream was closed or dropped; in the second case, bytes that it had sent may still arrive.
     #[error(
-        "the append stream of journal {journal} is closed, though bytes already sent may still \
-         reach the cluster: open the journal again"
+        "journal {journal} was closed; open it again to append more. Bytes that were already sent \
+         may still reach the cluster"
     )]
     Closed {
         /// The journal.
@@ -301,7 +306,8 @@ pub enum ClientError {
         next: String,
     },
     /// A restore failed after its takeover; the takeover stays in force.
-    #[error("{source}; before that, worker {worker} was taken over as epoch {epoch}, and its old instance is fenced{}", match **.source {
+    #[error("{source}; the restore had already taken over worker {worker} (now epoch {epoch}), so \
+         its old instance is fenced{}", match **.source {
         // A second restore would fail in the same way, and this error has its own advice.
         Self::NotStartable { .. } => "",
         _ => ": restore again",

@@ -123,11 +123,11 @@ impl Client {
         let why = match last {
             None => "the job has had no rollback".into(),
             Some(last) if last.rollback_epoch != rollback_epoch => {
-                format!("the job's last rollback is {}", last.rollback_epoch)
+                format!("the job's last rollback is number {}", last.rollback_epoch)
             }
             Some(last) if !last.workers.contains(&name) => {
                 format!(
-                    "the workers of that rollback are {}",
+                    "that rollback includes only these workers: {}",
                     last.workers.join(", ")
                 )
             }
@@ -142,8 +142,8 @@ impl Client {
         Err(ClientError::Refused {
             what: format!("restore worker {worker} for rollback {rollback_epoch}"),
             why: format!(
-                "{why}. Nothing was changed. If this host is to run the worker, begin again with \
-                 `dos-cluster job rollback {job} --worker {name}`"
+                "{why}. Nothing was changed. To run the worker on this host, start a new rollback \
+                 with `dos-cluster job rollback {job} --worker {name}`"
             ),
         })
     }

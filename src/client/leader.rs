@@ -24,11 +24,13 @@ pub(super) fn authority(endpoint: &str) -> Result<String, ClientError> {
     let text = text.trim_end_matches('/');
     let parsed: http::uri::Authority = text.parse().map_err(|_| bad("it is not an address"))?;
     if parsed.host().is_empty() || text.contains('@') {
-        return Err(bad("it names no host"));
+        return Err(bad("it has no valid host name"));
     }
     Ok(match parsed.port_u16() {
         Some(_) => text.to_owned(),
-        None if text.len() > parsed.host().len() => return Err(bad("its port is not a number")),
+        None if text.len() > parsed.host().len() => {
+            return Err(bad("its port is not a number from 0 to 65535"));
+        }
         None => format!("{text}:{DEFAULT_PORT}"),
     })
 }

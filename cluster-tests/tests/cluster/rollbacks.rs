@@ -59,7 +59,7 @@ async fn a_late_restore_is_refused_and_other_commands_name_what_they_discard() {
     assert_eq!(exact(&cluster, "all").await, "a=1 1:2 1:3;b=1 1:2 1:3;");
     let _ = sh(&cluster, &restore("b", "late"))
         .await
-        .exits_with(4, &["last rollback is 2"]);
+        .exits_with(4, &["last rollback is number 2"]);
 
     phase("commands that are told to go back do so, with a warning");
     let mut epoch = 2;

@@ -251,6 +251,6 @@ async fn a_journal_is_followed_through_outages_until_its_end_is_cut_off() {
     let _ = cluster.cli(&back).await.done();
     let (code, said) = follower.ended().await;
     assert_eq!(code, Some(1), "{said}");
-    assert!(said.contains("journal job/w/log was cut"), "{said}");
+    assert!(said.contains("journal job/w/log was shortened"), "{said}");
     cluster.finish().await;
 }

@@ -58,7 +58,7 @@ impl MaxSize {
                         // The first failure may be a file that is just being written.
                         failures += 1;
                         if failures == 2 {
-                            tracing::warn!("{why}; the last limit stays");
+                            tracing::warn!("{why}; the last limit stays in force");
                         }
                     }
                 }

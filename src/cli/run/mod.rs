@@ -228,7 +228,8 @@ fn at_least_a_second(text: &str) -> Result<Duration, String> {
 fn pattern(text: &str) -> Result<Pattern, String> {
     if text.split('/').any(|part| ["", ".", ".."].contains(&part)) {
         return Err(
-            "it must be a name or a path below the directory, such as '*-wal' or 'db/*.log'".into(),
+            "expected a file name or a path relative to --dir, such as '*-wal' or 'db/*.log'"
+                .into(),
         );
     }
     if text.contains('{') {
@@ -296,7 +297,7 @@ impl Run {
                 .worker_threads(threads)
                 .enable_all()
                 .build()
-                .context("cannot start the runtime")
+                .context("cannot start the async runtime")
         };
         let (runtime, renewals) = (start(threads_of_node().min(2))?, start(1)?);
         let worker = self.named.worker();
@@ -399,7 +400,7 @@ impl RunGuard {
         if self.unseal {
             return Ok(seal::keep()
                 .map(|()| 0)
-                .context("cannot unseal the directory")?);
+                .context("cannot make the directory writable again after `run` ended")?);
         }
         if let Some(pipe) = self.pipe {
             // Nobody who fails to read the notes may keep the guard from its deadline.
@@ -425,7 +426,7 @@ impl RunGuard {
                 kill,
                 &note,
             )
-            .context("cannot guard the program")?);
+            .context("`dos-guard` cannot supervise the program for `run`")?);
         }
         let error = match &self.env_file {
             Some(path) => {

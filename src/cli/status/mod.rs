@@ -49,7 +49,8 @@ pub(super) struct Status {
 fn interval(text: &str) -> Result<Duration, String> {
     let interval = humantime::parse_duration(text).ok();
     let interval = interval.filter(|interval| *interval >= WATCH_EVERY_MIN);
-    interval.ok_or_else(|| format!("expected at least {WATCH_EVERY_MIN:?}, such as 5s"))
+    interval
+        .ok_or_else(|| format!("expected an interval of at least {WATCH_EVERY_MIN:?}, such as 5s"))
 }
 
 #[derive(Debug, Serialize)]

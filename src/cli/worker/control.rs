@@ -115,7 +115,7 @@ impl Control {
         followed.map_err(|failure| Failure {
             message: match failure.exit {
                 Exit::Interrupted => {
-                    format!("interrupted, but the {verb} of worker {worker} goes on")
+                    format!("stopped waiting, but worker {worker} was already told to {verb}")
                 }
                 _ => format!(
                     "worker {worker} was told to {verb}, but {}",
@@ -200,8 +200,13 @@ impl Control {
                 ));
             }
             if lease.standbys.iter().all(|it| lease.is_outdated(it)) {
-                return Err(Failure::error("its hosts have missed a deploy")
-                    .try_next("repeat that deploy, or use `worker start --outdated`"));
+                return Err(Failure::error(
+                    "all its standbys have missed a deploy, so none of them takes over",
+                )
+                .try_next(
+                    "repeat that deploy, or allow the old version with \
+                     `dos-cluster worker start --outdated`",
+                ));
             }
         }
     }
@@ -221,7 +226,9 @@ impl Control {
         loop {
             let lease = self.lease(client).await?;
             if lease.stop().is_none() {
-                return Err(Failure::error("somebody has started it again"));
+                return Err(Failure::error(
+                    "somebody has started it again in the meantime",
+                ));
             }
             let Some(pb::Runner {
                 host,
@@ -240,13 +247,15 @@ impl Control {
                     && !guarded
                 {
                     warn(format!(
-                        "warning: {host} is silent, and has no --standby: if it is only cut off, \
-                         its program keeps running until that host reaches the cluster again"
+                        "warning: {host} is silent, and its `run` has no --standby. If the host \
+                         has only lost its connection, the program keeps running there until it \
+                         reconnects"
                     ));
                 }
             } else if lease.serves() && doubt_from.take_if(|it| Instant::now() >= *it).is_some() {
                 warn(format!(
-                    "note: {host} has not reacted yet; a `run` before 0.3.0 must be stopped by hand"
+                    "note: {host} has not reacted yet; if its `run` is older than release 0.3.0, \
+                     stop it by hand"
                 ));
             }
         }

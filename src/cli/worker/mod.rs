@@ -365,8 +365,8 @@ async fn rm(
             .contains(&worker.worker.to_string())
     {
         context.output.talk(&format!(
-            "note: the recovery line or a savepoint includes {worker}. Its bytes stay at least as long, \
-             and a rollback to that state brings the worker back"
+            "note: the recovery line or a savepoint includes {worker}. The worker's data is kept \
+             at least as long as that state, and a rollback to it brings the worker back"
         ));
     }
 

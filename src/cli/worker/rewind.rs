@@ -90,12 +90,12 @@ impl Rewind {
         let done = tokio::select! {
             done = rewind(&client, worker, &to) => done,
             () = signals.next() => {
-                let message = format!("interrupted, but the rewind of worker {worker} goes on");
+                let message = format!("stopped waiting, but the rewind of worker {worker} continues");
                 let expected = undo(&format!("{UNDO}{}", stat.epoch + 1));
                 return Err(goes_on(Failure::new(Exit::Interrupted, message))
-                    .try_next(format!("{expected}, to undo it once it is done"))
-                    .try_next(format!("dos-cluster worker bookmark --list {argument}, to find the \
-                        bookmark for the undo if a failover has changed its name")));
+                    .try_next(format!("{expected}, to undo the rewind after it ends"))
+                    .try_next(format!("dos-cluster worker bookmark --list {argument}, if that \
+                         bookmark is missing: a failover can change its name")));
             }
         };
         let (done, undo_at) = done.map_err(|error| match error.kind() {
@@ -107,9 +107,9 @@ impl Rewind {
             restarted = await_restart(&client, worker, done.epoch, before.revision) => restarted,
             () = time::sleep_until(time::deadline(self.wait)) => {
                 let wait = humantime::format_duration(self.wait);
-                Err(Failure::new(Exit::Timeout, format!("the program did not serve within {wait}")))
+                Err(Failure::new(Exit::Timeout, format!("its program was not ready within {wait}")))
             }
-            () = signals.next() => Err(Failure::new(Exit::Interrupted, "the wait for its program was interrupted")),
+            () = signals.next() => Err(Failure::new(Exit::Interrupted, "the wait for its program to start was interrupted")),
         };
         let rewound = Rewound {
             undo: undo(&undo_at),
@@ -153,7 +153,9 @@ impl Rewind {
                 inexact: Some(why), ..
             } => Err(
                 Failure::refused(format!("cannot rewind worker {worker} to {when}: {why}"))
-                    .try_next("the same with --at set to a state that this error names"),
+                    .try_next(
+                        "the same command with --at set to one of the positions (pos:...) above",
+                    ),
             ),
             located => Ok(located),
         };

@@ -366,7 +366,7 @@ impl Driver {
                             return End::Failed(error);
                         },
                         Ok(None) if stream.closing && stream.window.is_empty() => return End::Closed,
-                        Ok(None) => return End::Lost(session.address, Failure::lost("the node ended the stream")),
+                        Ok(None) => return End::Lost(session.address, Failure::lost("the node closed the append stream unexpectedly")),
                         Err(failure) => return self.ended(stream, session.address, failure),
                     }
                 }

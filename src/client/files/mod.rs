@@ -229,7 +229,7 @@ impl Files {
         }
         let Some(path) = self.walk(components, Missing::Create)? else {
             let missing = io::Error::from(io::ErrorKind::NotFound);
-            return Err(AccessError::Io("create the directory of", missing));
+            return Err(AccessError::Io("create the parent directory of", missing));
         };
         if let Some(unsynced) = &mut self.unsynced {
             unsynced.remove(&path); // it is synced with the open ones
@@ -297,8 +297,9 @@ impl Files {
                 Some(_) => {}
                 None if missing == Missing::Keep => return Ok(None),
                 None => {
-                    fs::create_dir(&path)
-                        .map_err(|error| AccessError::Io("create the directory of", error))?;
+                    fs::create_dir(&path).map_err(|error| {
+                        AccessError::Io("create the parent directory of", error)
+                    })?;
                     self.mark_parent(&path);
                 }
             }
@@ -448,7 +449,7 @@ fn look(path: &Path) -> Result<Option<fs::Metadata>, AccessError> {
         Err(error) => match error.kind() {
             io::ErrorKind::NotFound => Ok(None),
             io::ErrorKind::InvalidFilename => Err(AccessError::Name),
-            _ => Err(AccessError::Io("look at", error)),
+            _ => Err(AccessError::Io("read the metadata of", error)),
         },
     }
 }

@@ -14,8 +14,9 @@ use crate::{
 pub(crate) const SKEW_MS_MAX: u64 = 5_000;
 /// How a position begins in `--at`.
 pub(crate) const POSITION: &str = "pos:";
-pub(super) const NO_HISTORY: &str = "it has no history by time. Only a worker of `dos-cluster run` has one, from its first change after all servers \
-     were upgraded; other workers are restored to a checkpoint (`dos-cluster checkpoint list`)";
+pub(super) const NO_HISTORY: &str = "the worker has no point-in-time history. Only workers of \
+     `dos-cluster run` have one, which begins with their first write after all servers were \
+     upgraded; other workers are restored to a checkpoint (`dos-cluster checkpoint list`)";
 pub(super) const NO_TIMELINE: &str = "bookmarks and positions need release 0.3.0 on all servers";
 
 /// An earlier state, as it is asked for.
@@ -63,13 +64,21 @@ impl Located {
     pub(crate) fn warning(&self) -> Option<String> {
         self.inexact
             .as_ref()
-            .map(|why| format!("warning: the copy is earlier than {}: {why}", self.asked))
+            .map(|why| {
+                format!(
+                    "warning: the copy is earlier than the requested time, {}: {why}",
+                    self.asked
+                )
+            })
             .or_else(|| self.cut_doubt.as_deref().map(cut_warning))
     }
 }
 
 pub(crate) fn cut_warning(why: &str) -> String {
-    format!("warning: the same --at may give another moment for the job's other workers: {why}")
+    format!(
+        "warning: with the same --at, the job's other workers may be restored to a different \
+         moment: {why}"
+    )
 }
 
 impl Client {
@@ -121,7 +130,7 @@ impl Client {
         let position = match when {
             When::At(unix_ms) => return by_time(&found, *unix_ms, until_unix_ms).map_err(refuse),
             When::Ago(_) if found.clocks_differ_ms > 0 => {
-                return Err(refuse("the servers' clocks disagree, as `dos-cluster status` shows; give a time of day, or a bookmark".into()));
+                return Err(refuse("a relative time is unreliable while the servers' clocks disagree (see `dos-cluster status`); give a time of day or a bookmark".into()));
             }
             When::Ago(ago) => {
                 let unix_ms = found.now_unix_ms.saturating_sub(time::millis(*ago));
@@ -136,7 +145,7 @@ impl Client {
                     .iter()
                     .flat_map(|it| &it.bookmarks)
                     .find(|it| it.name == *name);
-                bookmark.map(|it| it.position).ok_or("it has no such bookmark (`dos-cluster worker bookmark --list`), and that is not a time")
+                bookmark.map(|it| it.position).ok_or("that is neither a time nor a bookmark of this worker (`dos-cluster worker bookmark --list` shows its bookmarks)")
             }
             When::Checkpoint(id) => self
                 .position_of(worker, *id)
@@ -146,7 +155,8 @@ impl Client {
         let position = position.map_err(|why| refuse(why.into()))?;
         let gone = || {
             refuse(
-                "that position is not kept; `dos-cluster worker show` lists the worker's snapshots"
+                "the state at that position is not kept in the history; `dos-cluster worker show` \
+                 lists the worker's snapshots"
                     .into(),
             )
         };
@@ -232,7 +242,8 @@ fn by_time(found: &pb::LocateResponse, asked: u64, until: Option<u64>) -> Result
         Some(_) => found.is_doubtful.then_some(
             "the servers' clocks disagreed then, so the state at that time is not known",
         ),
-        None => (before.unix_ms != asked).then_some("the history of that time is thinned"),
+        None => (before.unix_ms != asked)
+            .then_some("the individual changes of that period are no longer kept"),
     };
     let inexact = why.map(|why| {
         let later = found

@@ -166,7 +166,7 @@ impl Client {
             let Some(folding) = history.folding.filter(is_ours) else {
                 let why = match history.problem.as_str() {
                     _ if timeline.refused_rewind == id => &timeline.refusal,
-                    "" => "another rewind or a restore came in between",
+                    "" => "another rewind or a restore interrupted this one",
                     problem => problem,
                 };
                 return Err(ClientError::Refused {

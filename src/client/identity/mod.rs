@@ -81,11 +81,11 @@ impl WorkerIdentity {
             return Ok(None);
         };
         if text == MARK {
-            let why = "a restore into its directory is still running or was interrupted";
+            let why = "a restore into this directory is still running or was interrupted";
             return Err(ClientError::unusable(
                 path,
                 why,
-                "wait for the restore, or repeat it",
+                "wait for the restore to finish, or run it again",
             ));
         }
         let parsed = Self::parse(&text).map(Some);
@@ -152,7 +152,9 @@ impl WorkerIdentity {
                 "format" => format = Some(value),
                 "worker" => worker = Some(value.parse().map_err(|e| format!("{e}"))?),
                 "epoch" => {
-                    let number = value.parse().map_err(|_| format!("bad epoch {value:?}"))?;
+                    let number = value
+                        .parse()
+                        .map_err(|_| format!("it contains an invalid epoch, {value:?}"))?;
                     epoch = Some(Epoch(number));
                 }
                 "in-use" => in_use = Some(value.to_owned()),
@@ -161,22 +163,22 @@ impl WorkerIdentity {
                     let kind = match kind {
                         "ops" => JournalKind::Ops,
                         "raw" => JournalKind::Raw,
-                        _ => return Err(format!("bad kind of journal {kind:?}")),
+                        _ => return Err(format!("it contains an unknown journal kind, {kind:?}")),
                     };
                     journals.insert(name.parse().map_err(|e| format!("{e}"))?, kind);
                 }
-                _ => return Err(format!("unknown line {line:?}")),
+                _ => return Err(format!("it contains an unexpected line, {line:?}")),
             }
         }
-        let format = format.ok_or("it has no line with its format")?;
+        let format = format.ok_or("its `format` line is missing")?;
         if format != FORMAT {
             return Err(format!(
-                "its format is {format:?}; this version reads {FORMAT}"
+                "it has format {format:?}, but this release reads only format {FORMAT}"
             ));
         }
         Ok(Self {
-            worker: worker.ok_or("it names no worker")?,
-            epoch: epoch.ok_or("it names no epoch")?,
+            worker: worker.ok_or("its `worker` line is missing")?,
+            epoch: epoch.ok_or("its `epoch` line is missing")?,
             in_use,
             journals,
         })
@@ -224,7 +226,7 @@ impl DirectoryLock {
             return Err(in_use(directory));
         }
         // A restore may have replaced the directory meanwhile.
-        let same = small_file::is_still(&file, path).map_err(failed("look at"))?;
+        let same = small_file::is_still(&file, path).map_err(failed("read the metadata of"))?;
         if !same {
             return Err(ClientError::unusable(
                 directory,

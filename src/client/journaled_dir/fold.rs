@@ -280,7 +280,10 @@ impl Folding {
             {
                 return Err(ClientError::BadRequest {
                     what: format!("compact journal {}", self.journal),
-                    why: format!("the worker's files also come from journal {name}"),
+                    why: format!(
+                        "compaction needs all of the worker's file operations in one \
+                         journal, but journal {name} also has some"
+                    ),
                 });
             }
         }

@@ -416,13 +416,13 @@ impl JournaledDir {
         if resolved.map_err(|refusal| bad(refusal.to_string()))?[0]
             == scan::ATTRIBUTES_FILE.as_bytes()
         {
-            return Err(bad("the name is reserved".into()));
+            return Err(bad("dos-cluster reserves that name for its own use".into()));
         }
         let (index, names) = (self.scanner.lock(), self.names.lock());
         let journals = self.identity.journals.keys().chain(&names.raw_journals);
         if identity::is_reserved(&self.map, path.as_bytes(), journals) {
             return Err(bad(
-                "the name is taken by a journal or by the worker's identity file".into(),
+                "that name belongs to a journal or to an internal file of dos-cluster".into(),
             ));
         }
         if let Some(failure) = self.handle.failure() {
@@ -507,5 +507,5 @@ fn refusal(error: ReplayError) -> Result<String, ReplayError> {
 }
 
 fn no_file_holds(at: u64, bytes: u64) -> String {
-    format!("no file can hold {bytes} bytes at offset {at}")
+    format!("{bytes} bytes at offset {at} would exceed the maximum file size")
 }

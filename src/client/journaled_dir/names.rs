@@ -68,7 +68,9 @@ impl JournaledDir {
         {
             return Err(ClientError::BadRequest {
                 what: format!("open journal {name}"),
-                why: "a file or directory of the worker has or had that name".into(),
+                why: "a file or directory of the worker has or had that name; choose another name \
+                     for the journal"
+                    .into(),
             });
         }
         names.raw_journals.insert(name.clone());

@@ -56,7 +56,7 @@ fn signed(number: u64) -> String {
 
 fn has(directory: &Path, name: &str) -> Result<bool, ClientError> {
     let path = directory.join(name);
-    fs::exists(&path).map_err(|e| ClientError::local("look at", path, e))
+    fs::exists(&path).map_err(|e| ClientError::local("read the metadata of", path, e))
 }
 
 /// A locked directory, and the journal that it is opened with.
@@ -137,10 +137,10 @@ impl Place<'_> {
         let noted = Beginning::read_from(SENDING_FILE, self.directory, &self.journal.journal)?;
         if noted.is_none() && has(self.directory, SENDING_FILE)? {
             return Err(self.refuse(
-                "an upload of its files to the cluster was begun in another journal, and is \
-                 unfinished"
+                "it was last opened with a different journal name, and was still uploading its \
+                 files to the cluster"
                     .into(),
-                "open the directory with that journal first",
+                "open it with that journal name first, to finish the upload",
             ));
         }
         Ok(noted)
@@ -162,10 +162,12 @@ impl Place<'_> {
                 match There::find(self.client, &journal).await {
                     Ok(there) if there.tail > Offset::ZERO => {
                         let why = format!(
-                            "the cluster lacks the directory's history, which continues in journal \
-                             {name}"
+                            "its files must be uploaded to the cluster again, but the worker has \
+                             since switched to journal {name}"
                         );
-                        return Err(self.refuse(why, "open the directory with that journal"));
+                        return Err(
+                            self.refuse(why, "open the directory with that journal instead")
+                        );
                     }
                     Err(error) if error.rejected().is_none() => return Err(error),
                     _ => {}
@@ -194,7 +196,8 @@ impl Place<'_> {
             }
         }
         if is_empty && found.bytes > 0 {
-            let why = "its journal is empty or missing, and the cluster's is not";
+            let why =
+                "the local journal is empty or missing, but the cluster has data for this worker";
             return Err(self.refuse(why.into(), RESTORE));
         }
         Ok(made)

@@ -247,8 +247,8 @@ impl Opening<'_> {
                 }
                 if length != tail {
                     let why = format!(
-                        "the length of its journal {name} differs from the cluster's, which is \
-                         {tail} bytes"
+                        "its other journal, {name}, has {length} bytes here but {tail} in the \
+                         cluster"
                     );
                     let next = "open the directory with that journal first, which sends the \
                         missing part to the cluster";
@@ -297,7 +297,7 @@ fn journal_name(
     };
     if identity::is_own_name(name.as_str().as_bytes()) {
         return Err(bad(format!(
-            "a journal cannot be named {name}, which is the identity file"
+            "a journal cannot be named {name}: dos-cluster uses that name for an internal file"
         )));
     }
     Ok(name)
@@ -313,9 +313,8 @@ async fn prepare(worker: &WorkerRef, directory: &Path) -> Result<DirectoryLock, 
         let Some(identity) = WorkerIdentity::read(&directory)? else {
             return Ok(lock);
         };
-        let refuse = |why: String, next: &str| {
-            Err(ClientError::unusable(directory.clone(), why, next))
-        };
+        let refuse =
+            |why: String, next: &str| Err(ClientError::unusable(directory.clone(), why, next));
         if identity.worker != worker {
             let owner = &identity.worker;
             return refuse(
@@ -327,7 +326,9 @@ async fn prepare(worker: &WorkerRef, directory: &Path) -> Result<DirectoryLock, 
             && *then != now
         {
             return refuse(
-                "it was in use when the machine went down, so files may lack bytes that were never synced".into(),
+                "it was in use when the machine went down, so its files may have lost unsynced \
+                 writes"
+                    .into(),
                 RESTORE,
             );
         }
@@ -346,7 +347,9 @@ fn check_tail(
 ) -> Result<(), ClientError> {
     let refuse = |why: String, next: String| Err(ClientError::unusable(directory, why, next));
     if tail > length {
-        let why = format!("its journal has {length} bytes, but the cluster has {tail}");
+        let why = format!(
+            "it is out of date: its journal has {length} bytes here but {tail} in the cluster"
+        );
         return refuse(why, RESTORE.into());
     }
     if tail > whole {
@@ -357,8 +360,8 @@ fn check_tail(
         // A restore leaves exactly that part of a record that a checkpoint covers.
         let next = if tail == length {
             format!(
-                "{RESTORE}, which cuts the record off. If the restore says that a checkpoint \
-                 covers the record, write to another journal, whose name sorts after this one's"
+                "{RESTORE}. The restore discards the torn record. If it reports that a checkpoint \
+                 includes the record, write to another journal, whose name must sort after this one's"
             )
         } else {
             RESTORE.into()
@@ -393,7 +396,8 @@ impl LocalCopy<'_> {
             Some(difference) => Err(ClientError::unusable(
                 self.directory.to_owned(),
                 format!(
-                    "its journal {} differs from the cluster's from byte {} on: another copy of the directory was used",
+                    "its journal {} differs from the cluster's from byte {} on, so the worker has \
+                     also run in another copy of this directory",
                     self.journal.journal, difference.at
                 ),
                 format!("{RESTORE}; or, {}", how_to_adopt(self.directory)),

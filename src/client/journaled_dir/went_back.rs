@@ -86,7 +86,7 @@ impl InCluster {
             .await
             .ok_or_else(|| ClientError::NotReady {
                 what: "read the id of the cluster".into(),
-                reason: "no member answers".into(),
+                reason: "no member of the cluster answered".into(),
                 tried: Tried::default(),
                 effect: Effect::None,
             })?;
@@ -154,7 +154,9 @@ impl InCluster {
             ),
             Doubt::Removed => "it was removed, or the endpoints lead to another cluster".into(),
             Doubt::Fenced | Doubt::UsedSince => format!(
-                "it has changes that the cluster lacks, but worker {worker} was restored or has made a checkpoint since the directory was last used (or a clock is wrong)"
+                "it has changes that the cluster lacks, but they may be outdated: since the \
+                 directory was last used, worker {worker} was restored or made a checkpoint \
+                 (unless a clock is wrong)"
             ),
         };
         let next = how_to_adopt(directory);

@@ -106,7 +106,7 @@ impl MadeFiles {
             };
             let encoded = ops::encode(&OpRecord { tag: 0, op }, &mut content);
             encoded.map_err(|fault| ClientError::BadRequest {
-                what: format!("note where journal {journal} begins"),
+                what: format!("record the start offset of journal {journal}"),
                 why: fault.to_string(),
             })?;
         }
@@ -169,8 +169,8 @@ impl Beginning {
         let damaged = || {
             ClientError::unusable(
                 path.clone(),
-                format!("the list of files in {file} cannot be read"),
-                format!("it is corrupt: {}", super::RESTORE),
+                format!("{file}, an internal list of the worker's files, is corrupt"),
+                format!("to recover, {}", super::RESTORE),
             )
         };
         while let Some(record) = reader.next_record().map_err(|_| damaged())? {

@@ -142,7 +142,7 @@ pub(in crate::client) fn replay_error(directory: &Path, error: ReplayError) -> C
         other => ClientError::unusable(
             directory,
             other.to_string(),
-            format!("its journal and its files differ now: {RESTORE}"),
+            format!("the files no longer match the local journal, so {RESTORE}"),
         ),
     }
 }

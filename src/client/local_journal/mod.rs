@@ -146,11 +146,16 @@ impl LocalJournal {
         let local = |what: &'static str| move |e| ClientError::local(what, path, e);
         let file = Segments::open(directory, name).map_err(local("open"))?;
         let length = file.length().map_err(local("read the length of"))?.0;
-        let damaged =
-            |why| ClientError::unusable(path.clone(), why, format!("it is corrupt: {RESTORE}"));
+        let damaged = |why| {
+            ClientError::unusable(
+                path.clone(),
+                why,
+                format!("this local journal is corrupt, so {RESTORE}"),
+            )
+        };
         if length < begin.at.0 {
             return Err(damaged(format!(
-                "it ends at offset {length}, before its first record"
+                "it ends at offset {length}, before the offset at which it should begin"
             )));
         }
         let (mut last, mut last_length, mut made) = (None, 0, begin.made);

@@ -198,7 +198,9 @@ async fn the_program_runs_while_a_rewind_is_fetched_and_what_is_left_is_shown() 
         rewind("good").await
     };
     let meanwhile = async {
-        let _ = rewind("wrong").await.exits_with(4, &["came in between"]);
+        let _ = rewind("wrong")
+            .await
+            .exits_with(4, &["interrupted this one"]);
         a.sh("cd /srv/shop; echo more >> kept; echo new > upload0003; echo new > new; sync .")
             .await;
         a.receive_at("1gbit");

@@ -119,7 +119,7 @@ async fn a_time_is_in_reach_or_refused_with_the_reason_and_a_backup_has_it_too()
     b.fails(
         &format!("{other} out --at '1s ago'"),
         4,
-        &["no history by time"],
+        &["no point-in-time history"],
     )
     .await;
 
@@ -201,7 +201,7 @@ async fn thinned_history_gives_earlier_copies_and_only_exact_rewinds() {
     a.fails(
         &format!("$BIN worker rewind shop/db --yes --at {three}"),
         4,
-        &["thinned", "before it is pos:", "after it pos:"],
+        &["no longer kept", "before it is pos:", "after it pos:"],
     )
     .await;
     assert!(

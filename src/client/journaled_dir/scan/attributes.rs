@@ -56,7 +56,11 @@ pub(in crate::client) fn apply(directory: &Path) -> Result<Vec<u8>, ClientError>
 
     let malformed = || {
         let why = "it is not a list of directories and permissions that this release can read";
-        ClientError::unusable(&file, why, "use the release that made the checkpoint")
+        ClientError::unusable(
+            &file,
+            why,
+            "use the release of dos-cluster that made the checkpoint",
+        )
     };
 
     // A worker that has turned the scan off since may have removed or replaced any of the paths.
@@ -77,7 +81,7 @@ pub(in crate::client) fn apply(directory: &Path) -> Result<Vec<u8>, ClientError>
             {
                 continue;
             }
-            Err(error) => return Err(ClientError::local("look at", path, error)),
+            Err(error) => return Err(ClientError::local("read the metadata of", path, error)),
         }
         modes.push((path, mode));
     }

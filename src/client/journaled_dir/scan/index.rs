@@ -142,7 +142,11 @@ impl Index {
         // IMPORTANT: a directory that was deleted must not be saved as an empty one.
         if lock_inode(&self.root).ok() != Some(self.lock) {
             let why = format!("it was deleted or replaced, or {LOCK_FILE} was removed from it");
-            return Err(ClientError::unusable(&self.root, why, "resume the worker"));
+            return Err(ClientError::unusable(
+                &self.root,
+                why,
+                "resume the worker again to restore its files",
+            ));
         }
 
         let mut tree = listed?;
@@ -260,6 +264,6 @@ fn is_sign_of_change(error: &io::Error) -> bool {
 fn lock_inode(root: &Path) -> Result<(u64, u64), ClientError> {
     let path = root.join(LOCK_FILE);
     let found = std::fs::symlink_metadata(&path);
-    let found = found.map_err(|error| ClientError::local("look at", path, error))?;
+    let found = found.map_err(|error| ClientError::local("read the metadata of", path, error))?;
     Ok(Stamp::of(&found).inode)
 }

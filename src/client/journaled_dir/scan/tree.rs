@@ -48,7 +48,7 @@ impl Excludes {
             let text = path.trim_start_matches("./").trim_start_matches('/');
             if text.split('/').any(|name| matches!(name, "" | "." | "..")) {
                 return Err(bad(
-                    "a pattern must be a name, or a path within the worker's directory",
+                    "a pattern must be a file name, or a path within the worker's directory",
                 ));
             }
             if given.starts_with('!') {
@@ -153,11 +153,14 @@ pub(in crate::client) fn refuse_foreign(root: &Path) -> Result<(), ClientError> 
         };
         for (path, found) in listed {
             if let Some(why) = owners.foreign(&path, &found) {
-                let why = format!("a resume would delete {:?}, but {why}", place(root, &path));
+                let why = format!(
+                    "resuming the worker would delete {:?}, but {why}",
+                    place(root, &path)
+                );
                 return Err(ClientError::unusable(
                     root,
                     why,
-                    "move it out of the directory first",
+                    "move that path out of the directory first",
                 ));
             }
             left.extend(found.is_dir().then_some(path));
@@ -171,8 +174,8 @@ struct Owners([u32; 2]);
 
 impl Owners {
     fn of(root: &Path) -> Result<Self, ClientError> {
-        let found =
-            fs::metadata(root).map_err(|error| ClientError::local("look at", root, error))?;
+        let found = fs::metadata(root)
+            .map_err(|error| ClientError::local("read the metadata of", root, error))?;
         Ok(Self([rustix::process::geteuid().as_raw(), found.uid()]))
     }
 
@@ -180,7 +183,7 @@ impl Owners {
     fn foreign(&self, path: &[u8], found: &Metadata) -> Option<String> {
         let parent = path.strip_suffix(IDENTITY_FILE.as_bytes());
         if parent.is_some_and(|it| it.ends_with(b"/")) {
-            return Some("that file marks the directory of another worker".into());
+            return Some("this file shows that its directory belongs to another worker".into());
         }
         let user = found.uid();
         (!self.0.contains(&user)).then(|| format!("it belongs to another user (uid {user})"))
@@ -189,7 +192,9 @@ impl Owners {
 
 fn unsavable(path: &[u8], found: &Metadata) -> Option<String> {
     let why = match found.file_type() {
-        _ if path == attributes::FILE.as_bytes() => "the name is reserved",
+        _ if path == attributes::FILE.as_bytes() => {
+            "dos-cluster reserves that name for its own use"
+        }
         kind if kind.is_file() || kind.is_dir() => return None,
         kind if kind.is_symlink() => "it is a symbolic link",
         kind if kind.is_socket() => "it is a socket",

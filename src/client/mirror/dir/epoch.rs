@@ -154,8 +154,8 @@ async fn check_never_taken_over(
         Some(succession) if succession.by != OpenWorker::FIRST_OPEN => Err(ClientError::unusable(
             options.directory.clone(),
             format!(
-                "worker {worker} was taken over (by {:?}), and the mirror cannot write to this \
-                 directory to record which epoch its files belong to",
+                "worker {worker} was taken over (by {:?}), so these files may be outdated. The \
+                 mirror must record their epoch, but cannot write to this directory",
                 succession.by
             ),
             "if these are the worker's current files, name a writable directory with --state-dir",
@@ -245,7 +245,7 @@ impl MirroredEpoch {
     /// Reads what is recorded for the worker; `None` if there is nothing.
     fn read(directory: &Path, worker: &WorkerRef) -> Result<Option<Self>, ClientError> {
         let path = directory.join(file_name(worker));
-        let next = "make sure that the worker was not taken over since, then remove the file";
+        let next = "check that no other host has taken the worker over, then remove this file";
         let Some(text) = small_file::read(&path, FILE_BYTES_MAX, next)? else {
             return Ok(None);
         };
@@ -290,22 +290,24 @@ impl MirroredEpoch {
                 "cluster" if !value.is_empty() => cluster = Some(value.to_owned()),
                 "worker" => worker = Some(value.parse().map_err(|e| format!("{e}"))?),
                 "epoch" => {
-                    let number = value.parse().map_err(|_| format!("bad epoch {value:?}"))?;
+                    let number = value
+                        .parse()
+                        .map_err(|_| format!("it contains an invalid epoch, {value:?}"))?;
                     epoch = Some(Epoch(number));
                 }
-                _ => return Err(format!("unknown line {line:?}")),
+                _ => return Err(format!("it contains an unexpected line, {line:?}")),
             }
         }
-        let format = format.ok_or("it has no line with its format")?;
+        let format = format.ok_or("its `format` line is missing")?;
         if format != FORMAT {
             return Err(format!(
-                "its format is {format:?}; this version reads {FORMAT}"
+                "it has format {format:?}, but this release reads only format {FORMAT}"
             ));
         }
         Ok(Self {
-            cluster: cluster.ok_or("it names no cluster")?,
-            worker: worker.ok_or("it names no worker")?,
-            epoch: epoch.ok_or("it names no epoch")?,
+            cluster: cluster.ok_or("its `cluster` line is missing")?,
+            worker: worker.ok_or("its `worker` line is missing")?,
+            epoch: epoch.ok_or("its `epoch` line is missing")?,
         })
     }
 }
