@@ -125,12 +125,12 @@ impl NodeRead {
         use pb::read_response::Response;
         let Some(Response::Header(header)) = first.and_then(|answer| answer.response) else {
             return Err(Failure::bad_answer(
-                "its response does not begin with a header",
+                "the response does not begin with a header",
             ));
         };
         let Some(stat) = &header.stat else {
             return Err(Failure::bad_answer(
-                "its response does not include the journal's status",
+                "the response does not include the journal's status",
             ));
         };
         let to = range.to.unwrap_or(Offset(stat.tail));
@@ -162,13 +162,18 @@ impl NodeRead {
             )));
         };
         let Some(pb::read_response::Response::Data(data)) = answer.response else {
-            return Err(Failure::bad_answer("a response to the read has no data"));
+            return Err(Failure::bad_answer(
+                "a message in the response contains no journal data",
+            ));
         };
         check_piece(&data, self.at, self.to)?;
         let at = self.at;
-        self.at = at
-            .advance(data.data.len())
-            .ok_or_else(|| Failure::bad_answer("an offset is too large"))?;
+        self.at = at.advance(data.data.len()).ok_or_else(|| {
+            Failure::bad_answer(
+                "the data in the response would end beyond the \
+                largest possible offset",
+            )
+        })?;
         Ok(Some((at, data.data)))
     }
 }
@@ -190,7 +195,7 @@ fn check_piece(data: &pb::ReadData, at: Offset, to: Offset) -> Result<(), Failur
     }
     if crc32c::crc32c(&data.data) != data.crc32c {
         return Err(damaged(format!(
-            "{bytes} bytes at {at} do not match their CRC-32C"
+            "the {bytes} bytes at offset {at} do not match their CRC-32C checksum"
         )));
     }
     Ok(())

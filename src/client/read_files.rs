@@ -129,7 +129,7 @@ async fn open(call: NodeCall, request: &pb::ReadFilesRequest) -> Result<Call, to
 
 fn decode(message: pb::ReadFilesResponse) -> Result<Answer, Failure> {
     let damaged = || {
-        let why = "parts of files do not match their CRC-32C";
+        let why = "the file data that was received does not match its CRC-32C checksum";
         Failure::new(FailureKind::Damaged, Effect::None, why)
     };
     if let Some(position) = message.position {

@@ -19,7 +19,8 @@ pub(super) fn read(path: &Path, bytes_max: u64, next: &str) -> Result<Option<Str
         return Err(bad(format!("it is longer than {bytes_max} bytes")));
     }
     let text = String::from_utf8(fs::read(path).map_err(read)?);
-    text.map(Some).map_err(|_| bad("it is not text".into()))
+    text.map(Some)
+        .map_err(|_| bad("it is not UTF-8 text".into()))
 }
 
 /// Replaces the file's content by way of the file `new` beside it. Durable, and all or nothing; if two processes try at once, one is

@@ -115,7 +115,10 @@ impl Key {
         let bad = || {
             CodecError::damaged(
                 "key",
-                format!("its {} bytes are not a key of this format", raw.len()),
+                format!(
+                    "its type or its length ({} bytes) is not valid in this database format",
+                    raw.len()
+                ),
             )
         };
         let (kind, rest) = raw.split_first().ok_or_else(bad)?;

@@ -132,7 +132,7 @@ async fn what_is_planned_is_told_to_people_and_what_is_restored_is_what_was_plan
     std::fs::create_dir(blocked.join(format!("{P}.workers"))).unwrap();
     for more in [&moved[..], &[&moved[..], &["--dry-run"]].concat()] {
         let refused = told(&cluster, &blocked, more).await;
-        let _ = refused.exits_with(1, &["it is a directory, where a file"]);
+        let _ = refused.exits_with(1, &["it is a directory, but the restore"]);
         let nowhere = told(&cluster, "/proc/nope".as_ref(), more).await;
         let _ = nowhere.exits_with(1, &["cannot create /proc/nope"]);
     }

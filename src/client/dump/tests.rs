@@ -253,7 +253,7 @@ fn a_refused_path_is_named_and_the_rest_applied_but_the_dump_has_failed() {
     assert_eq!(
         run.output,
         "NOTICE: op record at offset 0: `/etc/passwd` is refused: \
-         the path is absolute and no rule maps it\nEOF\n"
+         the path is absolute, and no path rule maps it into the target directory\nEOF\n"
     );
     assert_eq!(
         (run.summary().refused, run.summary().succeeded()),

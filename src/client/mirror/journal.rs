@@ -85,7 +85,8 @@ impl JournalMirror {
                 FeedError::Client(error) => error,
                 FeedError::Changed => ClientError::unusable(
                     path,
-                    "another program has changed a part of it that was already sent to the cluster",
+                    "another program has changed a part of this file that was already sent to the \
+                     cluster",
                     RESTORE,
                 ),
             });

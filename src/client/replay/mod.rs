@@ -52,10 +52,10 @@ pub enum Refusal {
     #[error("the path names a directory")]
     Directory,
     /// The path is absolute, and no rule of the map covers it.
-    #[error("the path is absolute and no rule maps it")]
+    #[error("the path is absolute, and no path rule maps it into the target directory")]
     Unmapped,
     /// The rule for this path leads out of the target directory.
-    #[error("the rule for `{}` leads outside the target directory", .prefix.escape_ascii())]
+    #[error("the path rule for `{}` leads outside the target directory", .prefix.escape_ascii())]
     Outside {
         /// The old prefix of the rule.
         prefix: Vec<u8>,
@@ -88,7 +88,8 @@ pub enum ReplayError {
     },
     /// The operation reaches beyond the longest possible file. Nothing was changed; the replay may continue.
     #[error(
-        "op record at offset {offset}: `{}` would end beyond 2^63 bytes ({bytes} bytes at {at})", .path.escape_ascii()
+        "op record at offset {offset}: writing {bytes} bytes at position {at} of `{}` would exceed \
+         the largest file size, 2^63 bytes", .path.escape_ascii()
     )]
     RefusedRange {
         /// The path, as in the journal.

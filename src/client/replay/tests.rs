@@ -358,7 +358,7 @@ fn a_refusal_names_path_offset_and_rule() {
     let error = target.replayer().apply(38, &remove("/e\n/f")).unwrap_err();
     assert_eq!(
         error.to_string(),
-        r"op record at offset 38: `/e\n/f` is refused: the path is absolute and no rule maps it"
+        r"op record at offset 38: `/e\n/f` is refused: the path is absolute, and no path rule maps it into the target directory"
     );
 }
 

@@ -319,8 +319,9 @@ impl Client {
             Some(only) if workers.iter().any(|it| it.worker != only) => Err(ClientError::Refused {
                 what: format!("restore job {job}"),
                 why: format!(
-                    "the certificate is for worker {only} alone; restoring the whole job needs \
-                     the role writer of {job}, or the role admin"
+                    "the certificate is for worker {only} alone; restoring the whole job needs a \
+                     certificate with the role `writer` for all of {job}, or with the role \
+                     `admin`"
                 ),
             }),
             _ => Ok(()),

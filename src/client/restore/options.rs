@@ -220,17 +220,22 @@ impl Client {
                     .filter_map(|member| member.member)
                     .find(|member| member.node_id == node.0);
                 found
-                    .ok_or_else(|| bad("it is not a member"))?
+                    .ok_or_else(|| bad("it is not a member of the cluster"))?
                     .client_address
             }
             Err(_) => leader::authority(member)?,
         };
         let node = self.status_of(&address).await?;
         if node.cluster_id != cluster.cluster_id {
-            return Err(bad("it is a node of another cluster, or of none"));
+            return Err(bad(
+                "that server belongs to another cluster, or has not joined one",
+            ));
         }
         if !is_serving(&node) {
-            return Err(bad(&format!("it does not serve: {}", node.problem)));
+            return Err(bad(&format!(
+                "that server does not serve requests: {}",
+                node.problem
+            )));
         }
         Ok(address)
     }

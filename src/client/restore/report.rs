@@ -69,16 +69,19 @@ pub enum RefusalReason {
     #[error(transparent)]
     Path(Refusal),
     /// The name is reserved.
-    #[error("the name is taken by a journal or by the worker's identity file")]
+    #[error(
+        "the name is reserved for a journal's own file, or for the file in which dos-cluster \
+        records the worker's identity"
+    )]
     Reserved,
     /// The path is a journal whose own file could not be in the directory.
     #[error(
-        "the journal's name is reserved for the worker's identity file: read the journal with \
-        `dos-cluster journal read`"
+        "the journal has a name that dos-cluster reserves for the file with the worker's identity: \
+         read the journal with `dos-cluster journal read`"
     )]
     ReservedJournal,
     /// The path is not one of this legacy worker's files, or is a journal beside the volume of `run`.
-    #[error("it is not a file of this worker in its directory")]
+    #[error("it is not one of the files that belong in this worker's directory")]
     NotThisWorkers,
     /// The write would end beyond the longest possible file; with the replay's message.
     #[error("{0}")]

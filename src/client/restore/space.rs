@@ -95,7 +95,8 @@ pub(super) async fn check(
     needs: &[Need<'_>],
 ) -> Result<(), ClientError> {
     let there = nearest(directory);
-    let free = fs::available_bytes(&there).map_err(|e| ClientError::local("look at", &there, e))?;
+    let free = fs::available_bytes(&there)
+        .map_err(|e| ClientError::local("check the free space in", &there, e))?;
     let free = needs
         .iter()
         .fold(free, |free, need| free.saturating_add(need.fetched));
@@ -142,7 +143,10 @@ pub(super) fn fits_twice(staging: &Staging, taken: &TakenOver, folds: &Folds) ->
 pub(super) fn refusal(directory: &Path, free: u64, needed: u64) -> ClientError {
     ClientError::unusable(
         directory,
-        format!("there is room for {free} bytes, and the restore needs at least {needed}"),
+        format!(
+            "there is room for {free} bytes on its disk, but the restore needs at least \
+            {needed}"
+        ),
         MAKE_ROOM,
     )
 }

@@ -230,7 +230,7 @@ impl Staging {
                 fs::reserve(&file, bytes)?;
                 file.set_len(journal.end.0) // there is a limit for that, too
             });
-            made.map_err(|e| ClientError::local("make room for", &path, e))?;
+            made.map_err(|e| ClientError::local("reserve disk space for", &path, e))?;
         }
         Ok(())
     }

@@ -170,8 +170,11 @@ pub(in crate::client) async fn cut(
         take_in(taken, again);
     }
     Err(ClientError::BadRequest {
-        what: format!("cut journal {journal} at {at}"),
-        why: format!("no answer in {TAKEOVERS_MAX} attempts; restore again"),
+        what: format!("remove the incomplete end of journal {journal}, from offset {at} on"),
+        why: format!(
+            "the cluster did not confirm the removal in {TAKEOVERS_MAX} attempts; repeat \
+            the restore"
+        ),
     })
 }
 

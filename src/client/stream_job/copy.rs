@@ -89,7 +89,8 @@ impl Job {
             .ok_or_else(|| ClientError::Refused {
                 what: what.into(),
                 why: format!(
-                    "savepoint {name} is lost, or belongs to workers of `dos-cluster run`"
+                    "savepoint {name} has no usable checkpoint: either a worker's part of it is \
+                     lost, or it was made for workers of `dos-cluster run`"
                 ),
             })
     }

@@ -38,11 +38,15 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 #[non_exhaustive]
 pub enum JobError {
     /// The job was rolled back. Drop the worker, and [resume](Job::resume) it.
-    #[error("job {0} was rolled back; resume the worker, and do not publish unconfirmed results")]
+    #[error(
+        "job {0} was rolled back; resume the worker, and do not publish results of checkpoints \
+        that the recovery line had not reached"
+    )]
     RolledBack(JobName),
     /// A file has changed while a checkpoint was saving it. The call has made no checkpoint.
     #[error(
-        "cannot save {0:?} in a checkpoint: it has changed while it was being saved; pause its writer, and repeat the call"
+        "cannot save {0:?} in a checkpoint: the file changed while it was being saved; pause \
+         whatever writes to it, and repeat the call"
     )]
     FileChanged(PathBuf),
     /// Any other failure. After `EpochFenced`, another process is this worker: do not resume it.

@@ -125,7 +125,7 @@ impl Job {
         if !self.workers.contains(&worker.worker) {
             return Err(self
                 .refusal(format!(
-                    "{} is not in the list of workers that was given for the job",
+                    "worker {} is not in the list of workers that was given for the job",
                     worker.worker
                 ))
                 .into());
@@ -262,8 +262,10 @@ impl Job {
         }
         Err(ClientError::unusable(
             directory,
-            "it is from another cluster or a removed job, and may have checkpoints that this cluster lacks",
-            "check the endpoints; to resume from this cluster's recovery line, move the directory away",
+            "the directory is from another cluster or a removed job, and may have checkpoints that \
+             this cluster lacks",
+            "check the endpoints. If they are right, and you want to resume from this cluster's \
+             recovery line, move the directory away",
         ))
     }
 
@@ -282,9 +284,11 @@ impl Job {
         let name = |it: &pb::WorkerStat| Some(worker_from_pb(it.worker.clone()).ok()?.worker);
         let is_named = |it: &pb::WorkerStat| name(it).is_some_and(|it| self.workers.contains(&it));
         if listed.iter().any(|it| it.lease.is_some() && is_named(it)) {
-            return Err(
-                self.refusal("one of the named workers belongs to `dos-cluster run`".into())
-            );
+            return Err(self.refusal(
+                "one of the workers in the given list is managed by `dos-cluster \
+                    run`, so the library cannot resume it"
+                    .into(),
+            ));
         }
 
         listed.retain(|it| it.lease.is_none() && (it.retired_at_unix_ms.is_none() || is_named(it)));
@@ -320,8 +324,8 @@ impl Job {
             let planned = self.client.roll_back_job(&self.name, dry.clone()).await?;
             if planned.returns_removed_job && !planned.is_done {
                 return Err(self.refusal(format!(
-                    "it was removed; `dos-cluster job rollback {0}` brings it back, and \
-                     `dos-cluster job rm {0} --now` deletes its data for a new start",
+                    "it was removed; `dos-cluster job rollback {0}` brings it back. To start from \
+                     scratch instead, delete its data with `dos-cluster job rm {0} --now`",
                     self.name
                 )));
             }
@@ -378,7 +382,8 @@ impl Job {
         }
         let found = Vec::from_iter(found).join(", ");
         Err(self.refusal(format!(
-            "its workers are {found}; name exactly those, or start a job with another name"
+            "its workers are {found}, but a different list was given; list exactly those workers, \
+             or start a job with another name"
         )))
     }
 

@@ -192,7 +192,7 @@ async fn a_file_whose_bytes_differ_is_refused_and_nobody_is_fenced() {
     assert!(
         fault
             .to_string()
-            .contains("from byte 40000 on, and the cluster has 100000 bytes"),
+            .contains("from byte 40000 on (the journal has 100000 bytes)"),
         "{fault}"
     );
 }

@@ -240,9 +240,9 @@ impl VolumeCopy {
             replica.watch(verify_every).await;
             match (replica.damage.take(), self.repaired.take()) {
                 (Some(damage), Some(repaired)) if damage == repaired => {
-                    let next = "unless this host's disk or its version of dos-cluster is at fault, \
-                        the cluster's copy is corrupt too: return to an earlier state with \
-                        `dos-cluster worker rewind`";
+                    let next = "check this host's disk and its version of dos-cluster. If neither \
+                        is at fault, the cluster's copy is corrupt too: return to an earlier state \
+                        with `dos-cluster worker rewind`";
                     return Err(ClientError::unusable(
                         self.options.to.clone(),
                         format!(
@@ -364,8 +364,8 @@ impl VolumeCopy {
             LocalVolume::Overtaken => {
                 return Err(ClientError::Refused {
                     what: format!("take worker {} over", self.options.worker),
-                    why: "another host is sending a newer copy to the cluster; wait until it has \
-                        finished"
+                    why: "another host is sending a newer copy of the worker's files to the \
+                        cluster; wait until that host has finished"
                         .into(),
                 });
             }

@@ -118,13 +118,13 @@ pub struct EventError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum EventFault {
     /// The first byte is not the kind of any entry.
-    #[error("unknown kind {kind:#04x}")]
+    #[error("its first byte, {kind:#04x}, is not a known entry type")]
     UnknownKind {
         /// The byte.
         kind: u8,
     },
     /// A flag is neither 0 nor 1.
-    #[error("its last flag is {last}, not 0 or 1")]
+    #[error("its `last` flag is {last}, but must be 0 or 1")]
     LastFlag {
         /// The byte.
         last: u8,
@@ -136,7 +136,7 @@ pub enum EventFault {
         length: u64,
     },
     /// A restart marker has the wrong text, as it does when a torn end was overwritten.
-    #[error("its restart marker does not read \"Reset!!!\"")]
+    #[error("it is a restart marker, but lacks the expected text \"Reset!!!\"")]
     RestartText,
 }
 

@@ -120,7 +120,7 @@ fn malformed_entries_are_refused_as_soon_as_the_wrong_byte_is_there() {
     };
     assert_eq!(
         error.to_string(),
-        "malformed event log entry at offset 9: unknown kind 0x03"
+        "malformed event log entry at offset 9: its first byte, 0x03, is not a known entry type"
     );
 }
 

@@ -81,7 +81,7 @@ pub enum RequestFault {
     #[error("{0}")]
     Arguments(String),
     /// The arguments of `g` are wrong. `g` has no reply for that, so the connection is closed.
-    #[error("bad arguments of get")]
+    #[error("a `get` request has invalid arguments")]
     Get,
 }
 

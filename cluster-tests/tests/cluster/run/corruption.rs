@@ -167,7 +167,7 @@ async fn a_holder_sends_no_corrupt_record_and_repairs_a_bad_sector() {
     cluster.start_all();
     a.sh(&format!("while mountpoint -q /srv/shop || ! ls /srv/shop; do umount -l /srv/shop || :; done
         at=$(grep -abo unsent {STORE}/dos-run.store); printf U | dd of={STORE}/dos-run.store bs=1 seek=${{at%:*}} conv=notrunc")).await;
-    a.fails("$RUN -- true", 0, &["differs from its file"]).await;
+    a.fails("$RUN -- true", 0, &["not match its file"]).await;
     assert_eq!(change(&a, "true").await, good);
 
     phase("a bad sector");

@@ -9,7 +9,9 @@ use crate::{
 };
 
 /// What to do with a file that does not only grow.
-const ONLY_GROWING: &str = "only files that grow can be mirrored; write each new log or dump under a new name, and keep files that change in place in a JournaledDir";
+const ONLY_GROWING: &str = "only files that grow can be mirrored. Write each new log or dump under \
+    a new name; for files that change in place, use `dos-cluster run` or the Rust library's \
+    JournaledDir";
 
 /// Why the mirror of one file has stopped for good. The others go on, except after a takeover.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -32,7 +34,8 @@ pub enum MirrorFault {
     },
     /// The local file and the cluster's journal have different bytes.
     #[error(
-        "{} differs from journal {journal} from byte {} on, and the cluster has {tail} bytes: {ONLY_GROWING}; if this is an older copy, restore the worker into a new directory", .path.display(), .tail.since(Offset(*.bytes))
+        "{} differs from journal {journal} from byte {} on (the journal has {tail} bytes): \
+         {ONLY_GROWING}. If the file is an older copy, restore the worker into a new directory", .path.display(), .tail.since(Offset(*.bytes))
     )]
     Different {
         /// The file.
@@ -50,7 +53,8 @@ pub enum MirrorFault {
     },
     /// The local file was shortened while it was mirrored.
     #[error(
-        "{} was cut to {local} bytes while it was mirrored, after {sent} had been sent to journal {journal}: {ONLY_GROWING}", .path.display()
+        "{} was truncated to {local} bytes while it was mirrored, after {sent} bytes had been sent \
+         to journal {journal}: {ONLY_GROWING}", .path.display()
     )]
     Cut {
         /// The file.
@@ -64,7 +68,8 @@ pub enum MirrorFault {
     },
     /// The file was removed, or replaced by another one, or what was sent of it was changed, while it was mirrored.
     #[error(
-        "{} was removed, replaced or changed in place while it was mirrored to journal {journal}: {ONLY_GROWING}; start the mirror again to compare what is there now", .path.display()
+        "{} was removed, replaced or changed in place while it was mirrored to journal {journal}: \
+         {ONLY_GROWING}. To compare the current file with the journal, start the mirror again", .path.display()
     )]
     Replaced {
         /// The file.
@@ -74,7 +79,8 @@ pub enum MirrorFault {
     },
     /// Somebody else has the journal open.
     #[error(
-        "journal {journal} is being written by someone else (writer {writer}): stop that process first; --steal fences it", writer = .writer.0
+        "journal {journal} is being written by someone else (writer {writer}): stop that process \
+         first, or use --steal to fence it", writer = .writer.0
     )]
     InUse {
         /// The journal.
@@ -111,8 +117,8 @@ pub enum MirrorError {
     /// The worker was taken over since the directory was last mirrored.
     #[error(
         "{} was mirrored as worker {worker} under epoch {held}, but epoch {current} took over the \
-         worker since then (by {by:?}, log index {log_index}); restore the worker into a new \
-         directory and mirror that one, or give --adopt once to continue with this directory \
+         worker after that (by {by:?}, log index {log_index}). Either restore the worker into a \
+         new directory and mirror that one, or give --adopt once to continue with this directory \
          anyway", .directory.display()
     )]
     TakenOverSince {
@@ -131,7 +137,9 @@ pub enum MirrorError {
     },
     /// The directory was mirrored to another cluster.
     #[error(
-        "{} was mirrored as worker {worker} to cluster {held_cluster} under epoch {held}, but this is cluster {current_cluster}, which has {}; check --endpoints, or give --adopt once to continue in this cluster", .directory.display(), epoch_there(*.current)
+        "{} was mirrored as worker {worker} to cluster {held_cluster} under epoch {held}, but the \
+         endpoints lead to cluster {current_cluster}, which has {}; check --endpoints, or give \
+         --adopt once to continue in this cluster", .directory.display(), epoch_there(*.current)
     )]
     OtherCluster {
         /// The directory.

@@ -289,7 +289,7 @@ impl DirScanner {
             io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => self.cannot_follow(error),
             _ => ClientError::unusable(
                 directory.clone(),
-                format!("it cannot be watched: {error}"),
+                format!("it cannot be watched for changes: {error}"),
                 "if a limit is reached, raise fs.inotify.max_user_watches or max_user_instances",
             ),
         })
@@ -397,9 +397,9 @@ impl DirScanner {
         let parent = parent.unwrap_or(Path::new(".")).display();
         ClientError::unusable(
             path.clone(),
-            "it is a file, and a mirror follows the files in a directory",
+            "it is a file, but `mirror` needs a directory",
             format!(
-                "give the directory and the name: {parent} --journal {}",
+                "to mirror only this file, use the arguments {parent} --journal {}",
                 name.display()
             ),
         )
@@ -460,8 +460,8 @@ impl DirScanner {
     fn gone(&self) -> ClientError {
         ClientError::unusable(
             self.options.directory.clone(),
-            "it was replaced while it was mirrored",
-            "start the mirror again to compare what is there now",
+            "the directory was replaced while it was mirrored",
+            "start the mirror again, to compare the new directory's files with the cluster's",
         )
     }
 }

@@ -62,14 +62,14 @@ pub(super) fn check(
         let lacks = lacks.join(", ");
         return Err(advice.not_startable(match replayed.removed_at {
             Some(at) => format!(
-                "it was shut down cleanly, which removed its files (the last one at {at} of journal {}): {lacks}",
+                "it was shut down cleanly, and deleted {lacks} (see offset {at} of journal {})",
                 family.ops
             ),
-            None => format!("replaying its journals does not create {lacks}"),
+            None => format!("replaying its journals does not create these required files: {lacks}"),
         }));
     }
     let Some(checkpoint) = last_entry(&files.join(family.file("checkpoint_ids")))? else {
-        let why = format!("{} holds no entry", family.file("checkpoint_ids"));
+        let why = format!("{} lists no checkpoint", family.file("checkpoint_ids"));
         return Err(advice.not_startable(why));
     };
     let mut warnings = Vec::new();

@@ -47,12 +47,15 @@ fn incomplete(listed: &Listed, worker: &WorkerRef) -> Option<String> {
     let (prefix, found) = families.find(|(prefix, _)| prefix.ends_with(&end))?;
     let (has, lacks) = match (found.ops, found.logs.first()) {
         (Some(ops), _) => (ops, format!("event log, {prefix}.{EVENT_LOG_JOURNAL},")),
-        (None, Some((_, log))) => (*log, format!("journal of files, {prefix}.journal,")),
+        (None, Some((_, log))) => (*log, format!("ops journal, {prefix}.journal,")),
         (None, None) => return None,
     };
     let remove = remove_command(&worker.journal(has.clone()));
     Some(format!(
-        "its journal {has} shows that it is a legacy worker, but its {lacks} is not in the cluster, so it could not start: remove that journal ({remove}) and start the worker from scratch in a directory without its files; if it is not a legacy worker, restore it with --native"
+        "its journal {has} shows that it is a legacy worker, but its {lacks} is not in the \
+         cluster, so the worker could not start. Remove the remaining journal ({remove}), and \
+         start the worker from scratch in a directory without its files. If it is not a legacy \
+         worker, restore it with --native"
     ))
 }
 
@@ -88,14 +91,16 @@ impl Family {
                 matching event log PREFIX.evlog.journal";
             return match (&options.prefix, &options.endpoint) {
                 (None, None) => Ok(None),
-                (Some(_), _) => Err(bad(format!("{only}; leave the prefix out"))),
+                (Some(_), _) => Err(bad(format!("{only}; leave out --prefix"))),
                 (None, Some(_)) => Err(bad(format!(
-                    "{only}; leave the addresses out, and set them with `dos-cluster endpoint set`"
+                    "{only}. Restore it without addresses, and then set them with `dos-cluster \
+                     endpoint set`"
                 ))),
             };
         }
         if !options.map.is_empty() {
-            let why = "it is a legacy worker, whose files all go into the directory; leave the path rules out";
+            let why = "it is a legacy worker, whose files are all restored directly into the \
+                target directory; leave out the path rules (--map)";
             return Err(bad(why.to_owned()));
         }
         let known = families.iter().map(|family| family.prefix.clone());

@@ -75,10 +75,10 @@ impl SharedDir {
         let directory = &self.directory;
         if let Some(found) = WorkerIdentity::read(directory)? {
             let why = format!(
-                "it is the directory of worker {}, which is not a legacy one",
+                "it is the directory of worker {}, which is not a legacy worker",
                 found.worker
             );
-            return Err(self.refuse(directory, why, "choose another"));
+            return Err(self.refuse(directory, why, "choose another directory"));
         }
         let existing = self.existing(&BTreeSet::new())?;
         let real = fs::canonicalize(directory).unwrap_or_else(|_| directory.clone());
@@ -87,7 +87,7 @@ impl SharedDir {
             let path = directory.join(name);
             if mounted.contains(&real.join(name)) {
                 let why = "something is mounted there, so it cannot be replaced".to_owned();
-                return Err(self.refuse(&path, why, "unmount that, or choose another directory"));
+                return Err(self.refuse(&path, why, "unmount it, or choose another directory"));
             }
             if !fs::may_replace(&path).unwrap_or_default() {
                 let why = "this user may not replace it".to_owned();
@@ -115,8 +115,9 @@ impl SharedDir {
         for name in &names {
             let path = self.directory.join(name);
             if fs::symlink_metadata(&path).is_ok_and(|found| found.is_dir()) {
-                let why = "it is a directory, where a file of the worker belongs".to_owned();
-                return Err(self.refuse(&path, why, "move it away"));
+                let why = "it is a directory, but the restore must create a file with that name"
+                    .to_owned();
+                return Err(self.refuse(&path, why, "move the directory away"));
             }
         }
         Ok(names)

@@ -36,11 +36,11 @@ pub(in crate::client::restore) async fn refuse_lone_cut(
             return Err(ClientError::Refused {
                 what: format!("return worker {worker} to checkpoint {to}"),
                 why: format!(
-                    "it is a legacy worker that has completed checkpoint {completed}. If the \
-                     job's other workers are running, they will return to {completed}, which this \
-                     worker would then lack, so it would exit: restore it with `--at latest`. If \
-                     the whole job is lost, kill all of its workers and restore them together, \
-                     with `dos-cluster restore --job {job} --all --to DIR`"
+                    "it is a legacy worker that has completed checkpoint {completed}. Any other \
+                     running workers of the job will return to {completed}, and this worker would \
+                     exit because it lacks that checkpoint. Restore it with `--at latest`. If the \
+                     whole job is lost, kill all of its workers and restore them together, with \
+                     `dos-cluster restore --job {job} --all --to DIR`"
                 ),
             });
         }

@@ -131,7 +131,7 @@ impl Legacy {
         let family = Family::find(&now.collect(), &only)?;
         self.family = family.ok_or_else(|| ClientError::NotStartable {
             worker: options.worker.clone(),
-            why: format!("the journals of {prefix} were deleted during the restore"),
+            why: format!("its journals with the prefix {prefix} were deleted during the restore"),
             next: "nothing is left to restore".into(),
         })?;
         self.target = SharedDir::new(options, &self.family)?;

@@ -264,9 +264,9 @@ async fn check_line(
                 return Err(ClientError::Refused {
                     what: format!("take job {job} back to its recovery line"),
                     why: format!(
-                        "{name} holds the line back, although the initializer no longer lists it \
-                         as a worker. The other workers would lose their checkpoints up to \
-                         {reached}: run {cure}{or}"
+                        "the recovery line still waits for {name}, although Wallaroo's initializer \
+                         no longer lists it as a worker. The other workers have reached checkpoint \
+                         {reached}, and would lose that progress. Run {cure}{or}"
                     ),
                 });
             }

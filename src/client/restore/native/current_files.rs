@@ -59,7 +59,8 @@ pub(in crate::client::restore) async fn check_space(
     directory: &Path,
 ) -> Result<(), ClientError> {
     let there = nearest(directory);
-    let free = fs::available_bytes(&there).map_err(|e| ClientError::local("look at", &there, e))?;
+    let free = fs::available_bytes(&there)
+        .map_err(|e| ClientError::local("check the free space in", &there, e))?;
     if free >= bytes {
         return Ok(());
     }

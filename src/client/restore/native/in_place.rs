@@ -148,7 +148,7 @@ fn put_away(directory: &Path) -> Result<(), ClientError> {
         match fs::move_tree(&from, &to) {
             // A directory of a container's image cannot be renamed, only removed.
             Err(error) if error.kind() == io::ErrorKind::CrossesDevices => remove(&from)?,
-            moved => moved.map_err(|e| ClientError::local("move away", &from, e))?,
+            moved => moved.map_err(|e| ClientError::local("move", &from, e))?,
         }
     }
     sync(&replacing)?;

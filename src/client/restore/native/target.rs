@@ -80,8 +80,8 @@ impl TargetDir {
         let (Some(parent), Some(name)) = (directory.parent(), directory.file_name()) else {
             return Err(ClientError::unusable(
                 directory,
-                "it cannot be the target of a restore",
-                "choose another",
+                "the root directory cannot be the target of a restore",
+                "choose another directory",
             ));
         };
         let target = Self {
@@ -101,8 +101,8 @@ impl TargetDir {
         rules.map_err(|refusal| ClientError::BadRequest {
             what: format!("restore into {}", target.named.display()),
             why: format!(
-                "{refusal}; each path rule (--map) must lead to a valid path, relative \
-                or absolute, inside that directory"
+                "{refusal}; the destination of each path rule (--map) must be a valid path inside \
+                 the target directory"
             ),
         })?;
         Ok(target)
@@ -120,7 +120,9 @@ impl TargetDir {
         if let Some(moved) = self.moved_away()? {
             self.lock = lock_if_used(&moved)?;
             let back = fs::rename(&moved, &self.directory).and_then(|()| sync_dir(&self.parent));
-            back.map_err(|e| ClientError::local("put back", moved, e))?;
+            back.map_err(|e| {
+                ClientError::local("undo an interrupted restore by renaming", moved, e)
+            })?;
         }
         if self.is_there()? {
             self.check_kind()?;
@@ -261,7 +263,8 @@ impl TargetDir {
         let real = fs::canonicalize(&nearest(&self.directory)).unwrap_or_default();
         let own = Some(mounts::source_of(&self.worker));
         if real.ancestors().any(|at| mounts::source_at(at) == own) {
-            let why = "it is in the mount of this worker, whose program is using the files";
+            let why = "it is in the mount that `dos-cluster run` has made for this worker, and the \
+                worker's program is using the files there";
             return Err(self.refuse(
                 why,
                 "choose an empty directory outside the mount, and copy the files from there",
@@ -279,7 +282,7 @@ impl TargetDir {
         let found = fs::symlink_metadata(&self.directory)
             .map_err(|e| ClientError::local("look at", &self.directory, e))?;
         if !found.is_dir() {
-            return Err(self.refuse("it is not a directory", "choose another"));
+            return Err(self.refuse("it is not a directory", "choose another directory"));
         }
         if !self.force
             && let Some((_, left)) = self.beside("replaced").all().unwrap_or_default().last()
@@ -298,7 +301,7 @@ impl TargetDir {
         let mounted = mounts::at_or_below(&real);
         if let Some(inside) = mounted.iter().find(|point| **point != real) {
             let why = format!("something is mounted inside it, at {}", inside.display());
-            return Err(self.refuse(&why, "unmount that, or choose another"));
+            return Err(self.refuse(&why, "unmount that, or choose another directory"));
         }
         let parent = fs::metadata(&self.parent);
         let parent = parent.map_err(|e| ClientError::local("look at", &self.parent, e))?;
@@ -326,7 +329,10 @@ impl TargetDir {
             Ok(Some(found)) if found.worker == self.worker => true,
             Ok(Some(found)) => {
                 let why = format!("it is the directory of worker {}", found.worker);
-                return Err(self.refuse(&why, "choose another, or remove it yourself"));
+                return Err(self.refuse(
+                    &why,
+                    "choose another directory, or remove this one yourself",
+                ));
             }
             Ok(None) => false,
             // Only a look finds one: the next restore puts its old content back.
@@ -342,8 +348,14 @@ impl TargetDir {
                 .iter()
                 .find(|name| !fs::may_replace(&at.join(name)).unwrap_or_default())
         {
-            let why = format!("this user may not replace {} there", fixed.display());
-            return Err(self.refuse(&why, "restore as its owner, or choose another"));
+            let why = format!(
+                "this user may not replace {} in that directory",
+                fixed.display()
+            );
+            return Err(self.refuse(
+                &why,
+                "restore as the file's owner, or choose another directory",
+            ));
         }
         Ok(content)
     }
@@ -356,12 +368,12 @@ impl TargetDir {
             (
                 std::env::current_dir().ok(),
                 "it contains the working directory of this process, which the restore would replace",
-                "choose another, or change to another directory first",
+                "choose another target, or `cd` out of this one first",
             ),
             (
                 std::env::home_dir(),
                 "it holds your home directory",
-                "choose another",
+                "choose another directory",
             ),
         ] {
             let path = path.map(|path| fs::canonicalize(&path).unwrap_or(path));
@@ -388,7 +400,7 @@ impl TargetDir {
              would be replaced",
             foreign.display()
         );
-        Err(self.refuse(&why, "choose a directory of the worker's own"))
+        Err(self.refuse(&why, "choose a directory that no other worker uses"))
     }
 
     /// Refuses to replace any content without `force`.

@@ -80,7 +80,7 @@ impl DryReplay {
             if self.reader.offset() != self.end.0 {
                 return Err(unusable(
                     &self.worker,
-                    &"the base of its journal ends in the middle of a record",
+                    &"the compacted part (the base) of its journal ends in the middle of a record",
                 ));
             }
             self.reader = OpReader::new(at.0);

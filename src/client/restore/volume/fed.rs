@@ -74,7 +74,7 @@ impl VolumeReplay {
             match &outcome.replayed.refused[..] {
                 [] => Ok(outcome.open_groups.first().map(|(_, group)| group.from)),
                 all @ [first, ..] => Err(ClientError::Refused {
-                    what: "make the worker's files".into(),
+                    what: "restore the worker's files".into(),
                     why: refusal(all.len(), &first.path, &first.why),
                 }),
             }

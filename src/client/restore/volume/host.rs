@@ -61,7 +61,7 @@ pub(in crate::client) async fn restore_volume(
         strategy.need(options, &needed),
     );
     let free = fs::available_bytes(&place.parent)
-        .map_err(|e| ClientError::local("look at", &place.parent, e))?
+        .map_err(|e| ClientError::local("check the free space in", &place.parent, e))?
         + need.fetched;
     if free < files && options.to.exists() {
         return Err(space::refusal(&place.parent, free, files));

@@ -157,6 +157,9 @@ fn unusable(worker: &WorkerRef, why: &dyn ToString) -> ClientError {
     ClientError::NotStartable {
         worker: worker.clone(),
         why: why.to_string(),
-        next: "export it from its last host, or restore it from a backup".into(),
+        next:
+            "run `dos-cluster export` on the worker's last primary, or restore the worker from a \
+            backup"
+                .into(),
     }
 }

@@ -64,9 +64,10 @@ pub(crate) fn export(
     let tree = tree.only(only)?;
     if tree.origin.is_none() && tree.entries().next().is_some() {
         return Err(ClientError::Refused {
-            what: "make the worker's files".into(),
+            what: "write out the worker's files".into(),
             why:
-                "their import was not finished; the originals are on the host that began the import"
+                "`dos-cluster run` began to import them from an existing directory, but the import \
+                 was not finished; the originals are on the host that began the import"
                     .into(),
         });
     }

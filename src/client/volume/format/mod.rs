@@ -96,7 +96,7 @@ fn read_format(
         None => Ok((None, false)),
         Some(line) => Err(ClientError::unusable(
             volume,
-            format!("its format is {line:?}, which this version cannot read"),
+            format!("its format is {line:?}, which this version of dos-cluster cannot read"),
             next,
         )),
     }

@@ -440,10 +440,10 @@ impl Tree {
                 let slot = self.find(inode, name.as_encoded_bytes()).ok_or_else(|| {
                     ClientError::Refused {
                         what: format!("copy {}", path.display()),
-                        why:
-                            "the selected state of the worker has no such path (symbolic links are \
-                             not followed); `dos-cluster worker changes` shows when it existed"
-                                .into(),
+                        why: "the worker's files have no such path at the selected point in time \
+                             (symbolic links are not followed); `dos-cluster worker changes` shows \
+                             when the path existed"
+                            .into(),
                     }
                 })?;
                 kept.insert(short(slot));

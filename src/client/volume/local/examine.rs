@@ -417,9 +417,10 @@ impl Examination<'_> {
             return Ok(ClientError::Refused {
                 what: format!("replace {}", self.directory.display()),
                 why: format!(
-                    "its resync was interrupted, and {cause}. Its files are a mix of two states: \
-                     start the other hosts first, and then remove the directory to go on with the \
-                     cluster's copy"
+                    "it may have data that the cluster lacks: {cause}. But its resync was \
+                     interrupted, so its files are a mix of two states. First start the worker's \
+                     other hosts, which may have a complete copy. Then remove this directory to go \
+                     on with the cluster's copy"
                 ),
             });
         }
@@ -458,7 +459,8 @@ fn set_aside(directory: &Path, damage: &str) -> Result<(), ClientError> {
         return Err(ClientError::unusable(
             directory,
             format!(
-                "{damage}, and {} has an earlier corrupt copy",
+                "{damage}. This corrupt copy cannot be moved aside, because {} has an earlier \
+                 corrupt copy",
                 kept.display()
             ),
             "check this host's disk, and then remove both directories",

@@ -302,7 +302,7 @@ impl VolumeJournal {
                 ClientError::unusable(
                     self.dir.path().to_owned(),
                     format!("the local copy is corrupt: {damage}"),
-                    "start again, and the copy will be restored from the cluster",
+                    "start `dos-cluster run` again, which restores the copy from the cluster",
                 )
             });
         self.dir.local().broken = Some(error.clone());

@@ -53,7 +53,7 @@ pub(super) fn check(
             };
         if !fits {
             return Err(io::Error::other(format!(
-                "the journal record at offset {from} differs from its file {}",
+                "the change recorded at offset {from} of its journal does not match its file {}",
                 op.path().escape_ascii()
             )));
         }
@@ -72,7 +72,10 @@ fn offsets(journal: &Segments, records: OffsetRange) -> io::Result<Vec<Offset>> 
             offsets.push(Offset(offset));
             Ok(())
         }
-        Record::Unknown(_) => Err(failed(io::Error::other("a record is of an unknown kind"))),
+        Record::Unknown(_) => Err(failed(io::Error::other(
+            "the journal has a record of a kind that \
+            this version of dos-cluster does not know",
+        ))),
     };
     let read = read_records_in(journal, records, note, |error| match error {
         RecordsError::Read(error) => failed(error),

@@ -69,11 +69,17 @@ pub(crate) enum Unfoldable {
         "the record at offset {0} has a version or an operation that this release does not know"
     )]
     Unknown(u64),
-    #[error("the record at offset {0} changes no file below the worker's directory")]
+    #[error(
+        "the record at offset {0} has a path that is not a valid file path inside the worker's \
+        directory, or writes beyond the largest file size"
+    )]
     Outside(u64),
-    #[error("the record at offset {0} reaches beyond the end of its base or piece")]
+    #[error(
+        "the record at offset {0} is incomplete: it extends beyond the part of the journal \
+        that is being read"
+    )]
     Torn(u64),
-    #[error("the index of the records at offset {0} is malformed")]
+    #[error("the compaction index for the records from offset {0} on is malformed")]
     Index(u64),
 }
 

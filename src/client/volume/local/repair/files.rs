@@ -156,7 +156,7 @@ impl Files {
         let found = str::from_utf8(path).ok().filter(is_of_volume);
         let foreign = || {
             io::Error::other(format!(
-                "{} is not a valid file name in a volume",
+                "the cluster sent a file named {}, which is not a valid file name in a volume",
                 path.escape_ascii()
             ))
         };

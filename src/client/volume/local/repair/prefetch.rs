@@ -106,7 +106,7 @@ impl Prefetched {
         let folding = folding.filter(|it| it.rewind.as_ref().is_some_and(|it| it.id == rewind));
         let (stat, folding) = stat.zip(folding).ok_or_else(|| ClientError::Refused {
             what: "prepare the rewind".into(),
-            why: "it is not under way any more".into(),
+            why: "the cluster no longer lists that rewind as in progress".into(),
         })?;
         let request = pb::ReadFilesRequest {
             since: Some(since.0),

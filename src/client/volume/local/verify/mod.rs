@@ -94,7 +94,7 @@ impl Verification {
 enum Stop {
     #[error("{0}")]
     Damage(String),
-    #[error("the local copy no longer follows the cluster's changes")]
+    #[error("this host stopped updating the copy during the comparison")]
     Dropped,
     #[error(transparent)]
     Cluster(#[from] ClientError),
@@ -104,7 +104,7 @@ enum Stop {
 
 fn failed(why: &impl ToString) -> ClientError {
     ClientError::BadRequest {
-        what: "compare the local copy".into(),
+        what: "compare the local copy with the cluster's".into(),
         why: why.to_string(),
     }
 }
@@ -193,7 +193,8 @@ impl Scrub {
         match at == end {
             true => Ok(()),
             false => Err(failed(&format!(
-                "a record was expected to end at offset {end}, but ends at {at}"
+                "the local copy is at journal offset {end}, but the cluster sent the files as of \
+                 offset {at}"
             ))
             .into()),
         }
