@@ -55,7 +55,8 @@ pub(crate) fn local_path() -> impl TypedValueParser<Value = PathBuf> {
                 && (text.contains(":/") || text.to_lowercase().starts_with("s3")) =>
         {
             Err(format!(
-                "expected a local directory; for one of this name, write ./{text}"
+                "expected a local directory, but this looks like a remote location. If it is a \
+                 local directory, write ./{text}"
             ))
         }
         _ => Ok(path),
@@ -81,10 +82,11 @@ pub(crate) fn restore_point(text: &str) -> Result<RestorePoint, String> {
     match text {
         "latest" => Ok(RestorePoint::Latest),
         "line" => Ok(RestorePoint::Line),
-        id => id
-            .parse()
-            .map(RestorePoint::Checkpoint)
-            .map_err(|_| "expected latest, line, or a checkpoint id such as 42 or 0:42".to_owned()),
+        id => id.parse().map(RestorePoint::Checkpoint).map_err(|_| {
+            "expected `latest`, `line` (the recovery line), or a checkpoint id such as 42 or \
+                 0:42"
+                .to_owned()
+        }),
     }
 }
 

@@ -31,7 +31,7 @@ impl UntilStdinCloses {
         let pipe = pipe.and_then(pipe::Receiver::from_owned_fd);
         pipe.map(|pipe| Lifeline(Some(pipe))).map_err(|error| {
             Failure::usage(format!(
-                "cannot watch stdin for {UNTIL_STDIN_CLOSES}: {error}; it must be a pipe"
+                "{UNTIL_STDIN_CLOSES} needs stdin to be a pipe, and cannot watch it: {error}"
             ))
         })
     }

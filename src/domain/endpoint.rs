@@ -24,14 +24,18 @@ pub enum AddressError {
         count: usize,
     },
     /// A role's name is invalid.
-    #[error("{role:?} is not a role: use 1 to {ROLE_BYTES_MAX} of a-z, 0-9, '_' and '-'")]
+    #[error(
+        "{role:?} is not a valid role name: use 1 to {ROLE_BYTES_MAX} characters from a-z, 0-9, \
+         '_' and '-'"
+    )]
     BadRole {
         /// The given text, cut after its first bytes.
         role: String,
     },
     /// An address is not a `HOST:PORT`.
     #[error(
-        "{address:?} is not an address of role {role}: write it as HOST:PORT, with a port from 1 to 65535 and at most {ADDRESS_BYTES_MAX} bytes"
+        "the address {address:?} for role {role} is not valid: write it as HOST:PORT, in at most \
+         {ADDRESS_BYTES_MAX} bytes, with a port from 1 to 65535"
     )]
     BadAddress {
         /// The role.

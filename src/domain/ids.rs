@@ -32,7 +32,10 @@ pub enum NameError {
         found: char,
     },
     /// The name is `.` or `..`.
-    #[error("{what} name {name:?} is a directory reference: choose another")]
+    #[error(
+        "{what} name {name:?} is not allowed, because '.' and '..' have a special meaning in \
+         paths"
+    )]
     Dots {
         /// The kind of name: job, worker or journal.
         what: &'static str,

@@ -59,7 +59,8 @@ pub mod what {
 pub enum Rejected {
     /// No worker was ever opened in this job.
     #[error(
-        "job {job} is not known: its first worker creates it (`dos-cluster worker list` shows what is there)"
+        "job {job} is not known: no worker has been created in it (`dos-cluster worker list` \
+         lists the jobs and their workers)"
     )]
     UnknownJob {
         /// The job asked for.
@@ -67,14 +68,15 @@ pub enum Rejected {
     },
     /// The worker was never opened.
     #[error(
-        "worker {worker} is not known: open it first (`dos-cluster worker list` shows what is there)"
+        "worker {worker} is not known (`dos-cluster worker list` lists the workers, and \
+         `dos-cluster worker open` creates one)"
     )]
     UnknownWorker {
         /// The worker asked for.
         worker: WorkerRef,
     },
     /// The journal was never opened, or was deleted.
-    #[error("journal {journal} is not known (`dos-cluster journal list` shows what is there)")]
+    #[error("journal {journal} is not known (`dos-cluster journal list` lists the journals)")]
     UnknownJournal {
         /// The journal asked for.
         journal: JournalRef,
@@ -86,7 +88,7 @@ pub enum Rejected {
         journal: JournalId,
     },
     /// The journal exists, but is of the other kind.
-    #[error("journal {journal} is of kind {has}, not {wanted}: a journal keeps its kind", has = .has.as_str(), wanted = .wanted.as_str())]
+    #[error("journal {journal} is of kind {has}, not {wanted}, and a journal's kind cannot be changed", has = .has.as_str(), wanted = .wanted.as_str())]
     WrongKind {
         /// The journal.
         journal: JournalRef,
@@ -109,7 +111,8 @@ pub enum Rejected {
     },
     /// A newer append stream of the journal was opened.
     #[error(
-        "this append stream of journal number {} is fenced: it holds {held}, but {newest} was opened since", .journal.0
+        "this writer ({held}) is fenced, and can no longer append to journal number {}: a newer \
+         writer ({newest}) has opened the journal", .journal.0
     )]
     WriterFenced {
         /// The journal.
@@ -121,8 +124,8 @@ pub enum Rejected {
     },
     /// Another writer was opened since the caller looked.
     #[error(
-        "journal {journal} was opened for writing meanwhile: its newest writer is {newest}, not \
-         {over}; read the journal's status again"
+        "another writer has opened journal {journal} since this client read its status (the \
+         newest writer is {newest}, not {over}): read the status again"
     )]
     OpenedMeanwhile {
         /// The journal.
@@ -134,7 +137,8 @@ pub enum Rejected {
     },
     /// The append, or the open, does not begin at the journal's tail.
     #[error(
-        "offset {at} is wrong for journal number {}: its tail is {tail}; read the tail and continue there", .journal.0
+        "cannot append at offset {at}: journal number {} ends at offset {tail}, and an append \
+         must begin there", .journal.0
     )]
     WrongOffset {
         /// The journal.
@@ -172,7 +176,8 @@ pub enum Rejected {
     },
     /// The checkpoint covers bytes that are not in the journal.
     #[error(
-        "checkpoint {id} covers journal {journal} up to {offset}, but its tail is {tail}: append the bytes first"
+        "checkpoint {id} includes journal {journal} up to offset {offset}, but the journal ends \
+         at offset {tail}: append the missing bytes first"
     )]
     CheckpointBeyondTail {
         /// The checkpoint.
@@ -186,7 +191,8 @@ pub enum Rejected {
     },
     /// The checkpoint is not newer than the worker's last one.
     #[error(
-        "checkpoint {id} of worker {worker} is not newer than its last, {last}: checkpoint ids only grow"
+        "checkpoint {id} of worker {worker} is not newer than its last, {last}: each checkpoint \
+         id must be higher than the one before"
     )]
     CheckpointNotNewer {
         /// The worker.
@@ -198,7 +204,8 @@ pub enum Rejected {
     },
     /// The worker has no checkpoint with this id.
     #[error(
-        "worker {worker} has no checkpoint {id} (`dos-cluster checkpoint list` shows what is there)"
+        "worker {worker} has no checkpoint {id} (`dos-cluster checkpoint list` lists its \
+         checkpoints)"
     )]
     UnknownCheckpoint {
         /// The worker.
@@ -217,7 +224,8 @@ pub enum Rejected {
     },
     /// The truncation would remove bytes that a checkpoint covers.
     #[error(
-        "journal {journal} cannot be cut at {at}: checkpoint {id} covers it up to {covered}; take over at an older checkpoint instead"
+        "cannot truncate journal {journal} at offset {at}: checkpoint {id} needs its bytes up to \
+         offset {covered}. Restore the worker at an older checkpoint instead"
     )]
     CutBelowCheckpoint {
         /// The journal.
@@ -231,7 +239,9 @@ pub enum Rejected {
     },
     /// The member's number belongs to another disk.
     #[error(
-        "node {node} is registered with another data directory: a wiped or foreign disk must not rejoin under the same node id; remove the node with `dos-cluster member remove {node}` and join with an empty data directory"
+        "node {node} joined the cluster with a different data directory, and cannot rejoin under \
+         the same id with a wiped or replaced one. First run `dos-cluster member remove {node}`, \
+         then join the node with an empty data directory"
     )]
     ForeignIncarnation {
         /// The member.
@@ -239,8 +249,9 @@ pub enum Rejected {
     },
     /// The worker's addresses were changed since the caller read them.
     #[error(
-        "the endpoint of worker {worker} is at generation {current}, not {expected}: `dos-cluster \
-         endpoint get {worker}` shows it; then set it again, expecting that generation"
+        "the endpoint of worker {worker} is at generation {current}, not {expected} as the \
+         request expected. Check it with `dos-cluster endpoint get {worker}`, then repeat the \
+         request with the current generation"
     )]
     StaleEndpoint {
         /// The worker.
@@ -277,7 +288,8 @@ fn fenced(worker: &WorkerRef, held: Epoch, current: Epoch, succession: &Takeover
         false => "stop this instance, or restore it into a new directory",
     };
     format!(
-        "worker {worker} is fenced: it holds epoch {held}, but epoch {current} took over (by {by:?}, at {at}, log index {log_index}); {cure}"
+        "worker {worker} is fenced: this instance has epoch {held}, but epoch {current} took over \
+         (by {by:?}, at {at}, log index {log_index}); {cure}"
     )
 }
 
@@ -295,7 +307,10 @@ fn held_back_by(workers: &[WorkerName]) -> String {
     let names: Vec<_> = workers.iter().map(WorkerName::as_str).collect();
     match names.is_empty() {
         true => "it has no worker that makes checkpoints".to_owned(),
-        false => format!("these workers hold it back: {}", names.join(", ")),
+        false => format!(
+            "it needs a checkpoint that all workers have, and is waiting for {}",
+            names.join(", ")
+        ),
     }
 }
 
@@ -340,10 +355,7 @@ mod tests {
             late: late.to_vec(),
         };
         let said = rejected.to_string();
-        assert!(
-            said.ends_with("these workers hold it back: w1, w2"),
-            "{said}"
-        );
+        assert!(said.ends_with("and is waiting for w1, w2"), "{said}");
         let rejected = Rejected::WrongOffset {
             journal: JournalId(1),
             at: Offset(9),
@@ -351,7 +363,7 @@ mod tests {
         };
         let said = rejected.to_string();
         assert!(
-            said.starts_with("offset 9 is wrong for journal number 1: its tail is 6"),
+            said.starts_with("cannot append at offset 9: journal number 1 ends at offset 6"),
             "{said}"
         );
     }

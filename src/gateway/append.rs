@@ -158,11 +158,11 @@ fn refusal(journal: &JournalRef, name: Bytes, offset: Number, error: &ClientErro
 /// How the receiving of bytes ended.
 #[derive(Debug, thiserror::Error)]
 enum End {
-    #[error("the worker closed it")]
+    #[error("the worker closed the connection")]
     Finished,
     #[error("the connection broke: {0}")]
     Broken(#[from] io::Error),
-    #[error("the gateway stops")]
+    #[error("the gateway is stopping")]
     Stopping,
     #[error("{0}")]
     Failed(#[from] ClientError),

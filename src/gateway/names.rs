@@ -8,7 +8,7 @@ use crate::domain::{JobName, JournalName, JournalRef, NameError, WorkerName, Wor
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum NameFault {
     /// The root contains only workers, no files.
-    #[error("no worker is chosen: select its directory first")]
+    #[error("the client named a file before it selected a worker's directory")]
     Root,
     /// The name is not valid text.
     #[error("{what} name is not UTF-8")]

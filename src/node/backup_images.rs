@@ -135,7 +135,7 @@ impl BackupImages {
         let dir = snapshots.join(format!("{PREFIX}{id:016x}"));
         let failed = |source| {
             remove(&dir);
-            StorageError::io("make the image of a backup in", &dir)(source)
+            StorageError::io("copy this server's database for a backup into", &dir)(source)
         };
         let last = make_image(group, &dir).await.map_err(failed)?;
         let listed = dir.clone();
@@ -177,7 +177,8 @@ fn files_of(dir: &Path) -> io::Result<Vec<pb::BackupFile>> {
     let files = names.map(|name| {
         let bytes = fs::metadata(dir.join(&name))?.len();
         let name = name.into_string();
-        let name = name.map_err(|_| io::Error::other("an image's file name is not text"))?;
+        let name =
+            name.map_err(|_| io::Error::other("a file in the copy has a name that is not UTF-8"))?;
         Ok(pb::BackupFile { name, bytes })
     });
     files.collect()

@@ -75,7 +75,8 @@ async fn candidate(context: &NodeContext, address: &str) -> Result<Candidate, No
         let probed = context.links.probe(&status.peer_address).await;
         let probed = probed.map_err(|why| {
             peer(format!(
-                "it answers clients, but not at its peer address, {}: {why}",
+                "the node answers clients, but cannot be reached at its address for other \
+                 servers, {}: {why}",
                 status.peer_address
             ))
         })?;
@@ -214,7 +215,7 @@ pub(super) async fn init(
         |why: String| NodeError::BadRequest(crate::codec::CodecError::field("addresses", why));
     if addresses.is_empty() || addresses.len() > MEMBERS_MAX {
         return Err(bad(format!(
-            "{} nodes given: 1 to {MEMBERS_MAX} form a cluster, 3 or 5 are usual",
+            "a cluster needs 1 to {MEMBERS_MAX} servers (usually 3 or 5), but {} were given",
             addresses.len()
         )));
     }
@@ -321,14 +322,17 @@ pub(super) async fn join(
     let version = router.group().view().read().version();
     if waiting.version < version {
         return Err(NodeError::Refused(format!(
-            "{address} runs an older dos-cluster, which does not know version {version} of this cluster: install the one that the \
-             members run, and join again"
+            "{address} runs an older release of dos-cluster, which does not support this \
+             cluster's version ({version}): install the release that the members run, then join \
+             again"
         )));
     }
     let allocated = router.propose(Command::AllocateNode, deadline()).await?;
     let Outcome::NodeAllocated(node) = allocated.answer? else {
         return Err(NodeError::LeaderLost {
-            why: "the answer belongs to another command".to_owned(),
+            why: "internal error: the request for a new node id got the answer to a different \
+                 request"
+                .to_owned(),
         });
     };
     let member = adopt(context, &waiting, active.identity.cluster, node).await?;

@@ -139,7 +139,7 @@ async fn bad_requests_are_refused_in_a_sentence_and_change_nothing() {
         .await
         .unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Rejected);
-    let words = ["job/w is fenced", "holds epoch 1", "epoch 2", "the test"];
+    let words = ["job/w is fenced", "has epoch 1", "epoch 2", "the test"];
     assert!(
         words.iter().all(|word| error.to_string().contains(word)),
         "{error}"

@@ -56,7 +56,7 @@ async fn a_worker_that_was_taken_over_neither_appends_nor_makes_checkpoints() {
         (
             &["3", "a=6"][..],
             4,
-            "journal job/w/a up to 6, but its tail is 5",
+            "journal job/w/a up to offset 6, but the journal ends at offset 5",
         ),
         (&["3", "c=1"], 4, "journal job/w/c is not known"),
         (
@@ -79,7 +79,7 @@ async fn a_worker_that_was_taken_over_neither_appends_nor_makes_checkpoints() {
         let output = cluster.cli(words).await;
         let _ = output.exits_with(
             4,
-            &["worker job/w is fenced: it holds epoch 1, but epoch 2"],
+            &["worker job/w is fenced: this instance has epoch 1, but epoch 2"],
         );
     }
     cluster.finish().await;

@@ -230,7 +230,8 @@ fn a_negative_length_is_shown_and_then_named_as_malformed() {
     assert!(matches!(error, DumpError::Malformed(_)));
     assert_eq!(
         error.to_string(),
-        "malformed op record at offset 47: its length or offset 18446744073709551615 is not below 2^63"
+        "malformed op record at offset 47: it gives 18446744073709551615 as a file length or offset, \
+         but the limit is 2^63 - 1"
     );
     assert_eq!(run.file("before").unwrap(), b"1");
 }

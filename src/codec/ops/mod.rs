@@ -222,7 +222,7 @@ pub struct OpError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum OpFault {
     /// The length is too small for the fixed header; usually it is 0.
-    #[error("its length {length} is below the {HEADER_BYTES} bytes of a header")]
+    #[error("its length, {length} bytes, is less than the {HEADER_BYTES} bytes of a header")]
     TooShort {
         /// The length in the length field.
         length: u32,
@@ -234,7 +234,10 @@ pub enum OpFault {
         length: u64,
     },
     /// The record ends in the middle of its ints or string sizes.
-    #[error("{ints} ints and {strings} string sizes do not fit the {have} bytes after its header")]
+    #[error(
+        "its header announces {ints} integers and {strings} strings, but only {have} bytes \
+         follow, which is too few"
+    )]
     FieldsCut {
         /// The number of ints in the header.
         ints: u8,
@@ -244,7 +247,10 @@ pub enum OpFault {
         have: usize,
     },
     /// The string sizes do not match the rest of the record; a negative size counts as 2^63 or more.
-    #[error("its strings add up to {stated} bytes, but the record has {have} bytes for them")]
+    #[error(
+        "the stated sizes of its strings add up to {stated} bytes, but it contains {have} bytes \
+         of strings"
+    )]
     StringSizes {
         /// The sum of the sizes, `u64::MAX` if it is larger.
         stated: u64,
@@ -252,7 +258,9 @@ pub enum OpFault {
         have: usize,
     },
     /// A known op lacks ints or strings that it needs.
-    #[error("op {op} with {ints} ints and {strings} strings lacks a field")]
+    #[error(
+        "it has {ints} integers and {strings} strings, which is too few for operation code {op}"
+    )]
     MissingField {
         /// The op.
         op: u8,
@@ -262,7 +270,7 @@ pub enum OpFault {
         strings: usize,
     },
     /// A length or an offset is negative.
-    #[error("its length or offset {value} is not below 2^63")]
+    #[error("it gives {value} as a file length or offset, but the limit is 2^63 - 1")]
     Negative {
         /// The number, read unsigned.
         value: u64,

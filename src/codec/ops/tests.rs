@@ -258,7 +258,7 @@ fn after_a_malformed_record_every_call_gives_the_same_error() {
     let error = reader.next_record().expect_err("a length of 0");
     assert_eq!(
         error.to_string(),
-        "malformed op record at offset 38: its length 0 is below the 12 bytes of a header"
+        "malformed op record at offset 38: its length, 0 bytes, is less than the 12 bytes of a header"
     );
     assert_eq!(reader.next_record(), Err(error.clone()));
     assert_eq!(reader.next_raw(), Err(error));

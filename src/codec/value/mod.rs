@@ -82,7 +82,10 @@ fn open_up_to(newest: u8, what: &'static str, mut raw: Bytes) -> Result<Bytes, C
     else {
         return Err(CodecError::damaged(
             what,
-            format!("{} bytes are too short for a frame", raw.len()),
+            format!(
+                "it has only {} bytes, too few for its checksum and format number",
+                raw.len()
+            ),
         ));
     };
     raw.advance(4);
@@ -91,7 +94,10 @@ fn open_up_to(newest: u8, what: &'static str, mut raw: Bytes) -> Result<Bytes, C
     if stored != found {
         return Err(CodecError::damaged(
             what,
-            format!("its checksum is {found:08x}, but {stored:08x} was stored"),
+            format!(
+                "its content has the checksum {found:08x}, but the stored checksum is \
+                 {stored:08x}"
+            ),
         ));
     }
     if format > newest {

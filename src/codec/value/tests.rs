@@ -278,7 +278,7 @@ fn a_frame_of_another_format_is_refused() {
     let refused = open("x", raw.into()).unwrap_err();
     assert_eq!(
         refused.to_string(),
-        "x has format 2, this program reads up to 1: start it with a newer dos-cluster"
+        "x has format 2, but this release reads only formats up to 1: use a newer dos-cluster"
     );
 }
 

@@ -42,10 +42,10 @@ pub fn outline_to_pb(writes: &[LongWrite]) -> pb::OutlineResponse {
 pub fn outline_from_pb(outline: pb::OutlineResponse) -> Wire<Vec<LongWrite>> {
     let wrong = |why| CodecError::field("writes", why);
     if crc32c::crc32c(&outline.writes) != outline.crc32c {
-        return Err(wrong("they do not match their CRC-32C"));
+        return Err(wrong("the list does not match its checksum"));
     }
     let writes = pb::LongWrites::decode(outline.writes)
-        .map_err(|_| wrong("they are not a valid message"))?
+        .map_err(|_| wrong("the list cannot be decoded"))?
         .writes;
     let (mut path, mut end) = (Bytes::new(), 0);
     let writes = writes.into_iter().map(|write| {
@@ -54,7 +54,9 @@ pub fn outline_from_pb(outline: pb::OutlineResponse) -> Wire<Vec<LongWrite>> {
             end <= write.from && write.from < write.data_at && write.data_at <= write.to;
         let bytes = write.to.saturating_sub(write.data_at);
         if !is_in_order || write.offset.checked_add(bytes).is_none() {
-            return Err(wrong("they are not in order"));
+            return Err(wrong(
+                "the list has offsets that are out of order or too large",
+            ));
         }
         end = write.to;
         Ok(LongWrite {

@@ -101,7 +101,10 @@ impl State {
                 RewindStep::Save => self.plan_undo(job, *id, it.at_unix_ms)?.map(Plan::Add),
                 RewindStep::Start => self.plan_start(job, *id)?.map(Plan::Start),
                 RewindStep::Unspecified => {
-                    return Err(Refusal::Other("a rewind has no such step".into()));
+                    return Err(Refusal::Other(
+                        "the request names a step of a rewind that this server does not know"
+                            .into(),
+                    ));
                 }
             },
             Step::Retire(retires) => retires.then_some(Plan::Retire),
@@ -129,7 +132,9 @@ impl TryFrom<pb::ChangeJob> for ChangeJob {
         let bad_name = || {
             Err(CodecError::field(
                 "name",
-                "it is not a valid name for a savepoint",
+                "a savepoint's name may have only letters, digits, '.', '_' and '-'. It must \
+                 contain a letter, begin with a letter or digit, and not be too long. The prefix \
+                 'undo-' is reserved",
             ))
         };
         let step = required("step", it.step)?;

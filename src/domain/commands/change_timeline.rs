@@ -184,7 +184,9 @@ impl TryFrom<pb::ChangeTimeline> for ChangeTimeline {
         {
             return Err(CodecError::field(
                 "name",
-                "it is not a valid name for a bookmark",
+                "a bookmark's name may have only letters, digits, '.', '_' and '-'. It must \
+                 contain a letter, begin with a letter or digit, and not be too long. The prefix \
+                 'undo-' is reserved",
             ));
         }
         Ok(Self {

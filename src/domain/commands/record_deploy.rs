@@ -201,7 +201,8 @@ impl TryFrom<pb::RecordDeploy> for RecordDeploy {
         if !is_valid(&step) {
             return Err(CodecError::field(
                 "step",
-                "it lacks its deploy, has too many entries, or has a name that no bookmark can have",
+                "the request to record a deploy is incomplete, or has too many entries or an \
+                 invalid bookmark name",
             ));
         }
         Ok(Self {

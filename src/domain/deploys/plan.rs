@@ -23,19 +23,26 @@ impl RollbackPlan {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum NoRollback {
-    #[error("no version before the current one is known to have served")]
+    #[error("no version before the current one is known to have run successfully")]
     NoEarlier,
     #[error(
-        "the last change of version was not made by a recorded deploy, so the target must be named"
+        "the version was last changed by something other than a recorded deploy, so the version \
+         to return to must be named with --to"
     )]
     NeedsName,
-    #[error("the last deploy did not change the version, so the target must be named")]
+    #[error(
+        "the last deploy did not change the version, so the version to return to must be named \
+         with --to"
+    )]
     SameVersion,
     #[error("the deploy history has no entry {0}")]
     Unknown(u64),
-    #[error("entry {0} has failed, or has never served")]
+    #[error("entry {0} of the deploy history has failed, or its version never ran successfully")]
     NeverServed(u64),
-    #[error("no bookmark was made of the files as the version of entry {0} left them")]
+    #[error(
+        "the files cannot be returned to entry {0} of the deploy history: no bookmark of them was \
+         made when that version was replaced"
+    )]
     NoBookmark(u64),
 }
 

@@ -117,7 +117,8 @@ impl State {
                     return Ok(());
                 }
                 format!(
-                    "rollback {rollback_epoch} is over, because {name} has resumed or was fenced since"
+                    "rollback {rollback_epoch} is over for worker {name}, which has since resumed \
+                     or been fenced"
                 )
             }
         };

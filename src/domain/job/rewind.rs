@@ -51,7 +51,8 @@ impl State {
     }
 
     fn own_rewind(&self, job: &JobName, id: u64) -> Result<&JobRewind, Refusal> {
-        let why = "another rewind has begun, or a program was started meanwhile";
+        let why = "this rewind was interrupted: another rewind has begun, or one of the job's \
+            programs was started meanwhile";
         let own = self.undisturbed_rewind(job).filter(|it| it.id == id);
         own.ok_or_else(|| Refusal::Other(why.into()))
     }
@@ -133,7 +134,9 @@ impl State {
         });
         if self.is_any_rewinding(job) || !(are_all_rewound || is_none_rewound) {
             return Err(Refusal::Other(
-                "only some of the job's workers are rewound".into(),
+                "only some of the job's workers have been rewound, so its programs cannot be \
+                 started yet"
+                    .into(),
             ));
         }
         Ok(Some(rewind.clone()))

@@ -99,8 +99,13 @@ impl State {
         present.extend(removed.filter(|it| self.workers.contains_key(it)));
         Ok(Rollback {
             checkpoint,
-            rollback_epoch: rollback_epoch
-                .ok_or_else(|| Refusal::Other("no larger rollback epoch is left".into()))?,
+            rollback_epoch: rollback_epoch.ok_or_else(|| {
+                Refusal::Other(
+                    "the job's rollback epoch has reached its maximum, so the job cannot be \
+                     rolled back again"
+                        .into(),
+                )
+            })?,
             waiting: workers.clone(),
             retired: sorted(present.into_iter().filter(|it| !has(&all, *it))),
             returned: sorted(kept.filter(|it| !it.is_in_roster()).map(|it| it.id)),
@@ -310,9 +315,9 @@ impl State {
         }
         if self.recovery(job).has_lost_line {
             return Err(Refusal::Other(
-                "the job has lost a recovery line, so a rollback that would empty it is refused. \
-                 `restore --all --at latest` restores its newest data, and `job rm --now` deletes \
-                 that data"
+                "the job has lost its recovery line, so a rollback would discard all its data. To \
+                 restore the newest data, use `restore --all --at latest`. To delete the data, \
+                 use `job rm --now`"
                     .into(),
             ));
         }

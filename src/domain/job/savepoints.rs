@@ -162,8 +162,8 @@ impl State {
         self.job_checkpoints(job)?;
         match (self.programs_of(job).next(), self.roster_of(job).next()) {
             (Some(program), Some(other)) => Err(Refusal::Other(format!(
-                "{} is a worker of `run` and {} makes checkpoints, so they have no state in \
-                 common; give each kind a job of its own",
+                "the job's workers cannot be returned to one consistent point, because {} is a \
+                 worker of `run` and {} makes checkpoints; give each kind a job of its own",
                 program.name, other.name
             ))),
             (program, _) => Ok(program.is_some()),
@@ -181,7 +181,13 @@ impl State {
         let is_undo = name.starts_with(UNDO);
         match self.savepoints(job).find(|it| it.name == name) {
             Some(same) if same.id == id || is_undo => return Ok(None),
-            Some(_) => return refuse("that name is taken; choose another, or use --rm".into()),
+            Some(_) => {
+                return refuse(
+                    "the job already has a savepoint of that name; choose another name, or remove \
+                     that savepoint with --rm"
+                        .into(),
+                );
+            }
             None => {}
         }
         if !is_undo && self.is_partly_rewound(job) {
@@ -194,7 +200,7 @@ impl State {
         let named = self.savepoints(job).filter(|it| !it.name.starts_with(UNDO));
         if !is_undo && named.count() >= BOOKMARKS_MAX {
             return refuse(format!(
-                "the job has {BOOKMARKS_MAX} savepoints, which is the limit; --rm removes one"
+                "the job has {BOOKMARKS_MAX} savepoints, which is the limit; remove one with --rm"
             ));
         }
 
@@ -212,7 +218,11 @@ impl State {
                 return refuse(format!("{} has no files yet", worker.name));
             };
             if history.timeline.bookmarks.iter().any(|it| it.name == name) {
-                return refuse(format!("{} has a bookmark of that name", worker.name));
+                return refuse(format!(
+                    "worker {} already has a bookmark of that name; choose another name for the \
+                     savepoint",
+                    worker.name
+                ));
             }
             self.check_bookmarks(journal.id, is_undo)?;
         }

@@ -13,7 +13,8 @@ pub enum CodecError {
     },
     /// A stored value is whole, but of a format that only a newer version of this program knows.
     #[error(
-        "{what} has format {found}, this program reads up to {supported}: start it with a newer dos-cluster"
+        "{what} has format {found}, but this release reads only formats up to {supported}: use a \
+         newer dos-cluster"
     )]
     Newer {
         /// The kind of value.

@@ -47,7 +47,10 @@ where
     let next_after = NEXT_AFTER.min(within / shares.saturating_add(1));
     let mut untried = addresses.into_iter();
     let mut trying = FuturesUnordered::new();
-    let mut failure = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+    let mut failure = io::Error::new(
+        io::ErrorKind::NotFound,
+        "the host name resolves to no IP address",
+    );
     loop {
         trying.extend(untried.next().map(&connect));
         let answer = if untried.len() == 0 {

@@ -95,13 +95,21 @@ impl Dialer {
         let verifier = credentials.verifier().await;
         let connector = TlsConnector::from(verifier.client_config(self.aliases.to_vec()));
         let stream = connector.connect(name, Socket::buffered(connection)).await;
-        let stream = stream.map_err(|error| match error.get_ref().and_then(|cause| cause.downcast_ref()) {
-            Some(rustls::Error::InvalidMessage(_)) => {
-                untrusted("the server speaks plaintext: start it with --certs, or connect without a certificate")
+        let stream = stream.map_err(|error| {
+            match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+                Some(rustls::Error::InvalidMessage(_)) => untrusted(
+                    "the server speaks plaintext, but this client uses TLS: start the server with \
+                     --certs, or connect without a certificate",
+                ),
+                Some(alert @ rustls::Error::AlertReceived(_)) => untrusted(&format!(
+                    "{}: is this the right port?",
+                    tls::describe(alert)
+                )),
+                Some(cause) => refused(tls::explain(cause)),
+                None => io::Error::other(format!(
+                    "the TLS handshake broke off ({error}): does the server run with --certs?"
+                )),
             }
-            Some(alert @ rustls::Error::AlertReceived(_)) => untrusted(&format!("{}: is this the right port?", tls::describe(alert))),
-            Some(cause) => refused(tls::explain(cause)),
-            None => io::Error::other(format!("the TLS handshake broke off ({error}): does the server run with --certs?")),
         })?;
         let mut socket = Socket::tls(stream);
         if !credentials.is_of_running_node() {

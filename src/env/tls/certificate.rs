@@ -42,8 +42,8 @@ impl Certificate {
         }
         let [uri] = uris[..] else {
             return Err(format!(
-                "it has {} roles among its subject alternative names, but needs exactly one: the \
-                 URI {EXPECTED}",
+                "it must name exactly one role in its subject alternative names, but names {}. A \
+                 role is a URI of the form {EXPECTED}",
                 uris.len()
             ));
         };
@@ -65,7 +65,7 @@ impl Certificate {
 pub(crate) fn x509(der: &[u8]) -> Result<X509Certificate<'_>, String> {
     match x509_parser::parse_x509_certificate(der) {
         Ok((_, parsed)) => Ok(parsed),
-        Err(_) => Err("a certificate in it is corrupt".to_owned()),
+        Err(_) => Err("a certificate cannot be parsed as X.509".to_owned()),
     }
 }
 

@@ -205,7 +205,7 @@ impl Credentials {
         );
         if has != needs {
             Err(format!(
-                "it is for cluster {has}, and needs to be for {needs}"
+                "it was issued for cluster {has}, not for cluster {needs}"
             ))
         } else if current.revoked.contains(&certificate.serial) {
             Err(format!("it is revoked (serial {})", certificate.serial))

@@ -73,7 +73,9 @@ impl FromStr for Subject {
     type Err = String;
 
     fn from_str(uri: &str) -> Result<Self, String> {
-        parse(uri).ok_or_else(|| format!("it has the URI {uri:?}, and needs {EXPECTED}"))
+        parse(uri).ok_or_else(|| {
+            format!("its subject alternative name {uri:?} is not of the form {EXPECTED}")
+        })
     }
 }
 

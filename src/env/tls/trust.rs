@@ -123,7 +123,8 @@ impl Trust {
                 let trusted: Vec<_> = trusted.map(|ca| ca.subject().to_string()).collect();
                 let issuer = x509(&chain[0])?.issuer().to_string();
                 Err(format!(
-                    "it is signed by the CA {issuer:?}, and needs the signature of a trusted one: {trusted:?}"
+                    "it is signed by the CA {issuer:?}, which is not a trusted one. The trusted \
+                     CAs are {trusted:?}"
                 ))
             }
             Err(error) => Err(explain(&error)),
@@ -225,7 +226,8 @@ impl NodeVerifier {
         let (has, needs) = (&certificate.subject, &self.cluster);
         if has.role != Role::Node || has.cluster != *needs {
             return Err(Error::General(format!(
-                "it has the role {} in cluster {}, and needs the role node in cluster {needs}",
+                "it has the role {} in cluster {}, but a server needs the role node in cluster \
+                 {needs}",
                 has.role, has.cluster
             )));
         }
@@ -245,7 +247,8 @@ impl NodeVerifier {
             return Ok(());
         }
         Err(Error::General(format!(
-            "it is valid for the names {:?}, and needs {host:?}: use one of those, or `dos-cluster certs renew --also {host}`",
+            "it is valid for the names {:?}, but not for {host:?}: use one of those names, or add \
+             this one with `dos-cluster certs renew --also {host}`",
             certificate.hosts
         )))
     }

@@ -51,8 +51,8 @@ pub(in crate::node) async fn check_revocation(
         return Ok(());
     }
     Err(NodeError::Refused(format!(
-        "the certificate is in use by {}, and revoking it would leave the cluster with no \
-         majority: renew it there first",
+        "the certificate is in use by {}, so revoking it would leave the cluster with no \
+         majority: first give each of those servers a new certificate",
         users.join(", ")
     )))
 }

@@ -228,7 +228,9 @@ fn settle(batch: Batch, decision: Result<Proposed, ProposeError>) {
             answer: Ok(Outcome::Appended(answers)),
             log_index,
         }) => batch.decided(answers, log_index),
-        Ok(_) => batch.failed("the answer to a batch of appends belongs to another command"),
+        Ok(_) => {
+            batch.failed("internal error: a batch of appends got the answer to a different request")
+        }
         Err(error) => batch.failed(&error.to_string()),
     }
 }

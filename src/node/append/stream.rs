@@ -173,7 +173,7 @@ impl StreamSession {
         let Some(Wire::Data(pb::AppendData { at, data, crc32c })) = request.request else {
             return Err(CodecError::field(
                 "request",
-                "a stream must be opened only once, and then carry only data",
+                "after its first message, an append stream may carry only data messages",
             )
             .into());
         };
@@ -194,7 +194,7 @@ impl StreamSession {
         if crc32c::crc32c(&data) != crc32c {
             return Err(CodecError::field(
                 "data",
-                "it does not match its checksum: it was corrupted in transit",
+                "the appended bytes do not match their checksum, so they were corrupted in transit",
             )
             .into());
         }

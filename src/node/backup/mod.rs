@@ -48,7 +48,7 @@ const COPY_BYTES: usize = 1 << 20;
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     /// There is no complete backup.
-    #[error("{} is not a complete backup: it has no file BACKUP", .0.display())]
+    #[error("{} is not a complete backup: its manifest, the file BACKUP, is missing", .0.display())]
     Incomplete(PathBuf),
     /// A byte is not what it was when the backup was made.
     #[error("the backup {} is corrupt: {what}", path.display())]
@@ -59,7 +59,7 @@ pub enum BackupError {
         what: String,
     },
     /// The directory for a restore holds something.
-    #[error("{} is not empty: a backup is restored into a new data directory", .0.display())]
+    #[error("{} is not empty: a backup can be restored only into a new or empty data directory", .0.display())]
     NotEmpty(PathBuf),
     /// There is not enough space.
     #[error("{} has {free} bytes free, but {needed} are needed", path.display())]
@@ -99,7 +99,7 @@ pub fn read_manifest(backup: &Path) -> Result<Manifest, BackupError> {
         .into()),
         Err(NotRead::Damaged(what)) => Err(BackupError::Damaged {
             path: backup.to_owned(),
-            what: format!("BACKUP: {what}"),
+            what: format!("its manifest, the file BACKUP, is invalid: {what}"),
         }),
     }
 }
@@ -162,7 +162,7 @@ pub(crate) fn verify_content(
     if found != last {
         return Err(damaged(
             backup,
-            format!("its image ends at log entry {found}, not at {last} as recorded"),
+            format!("its database ends at Raft log entry {found}, but its manifest says {last}"),
         ));
     }
     Ok(())
