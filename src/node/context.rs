@@ -301,7 +301,8 @@ impl NodeContext {
     pub(super) async fn activate(self: &Arc<Self>) -> Result<Arc<ActiveNode>, Fault> {
         let identity = self.identity().ok_or_else(|| {
             Fault::Failed(
-                "its data directory has no identity, so it cannot start as a member".to_owned(),
+                "its data directory has no IDENTITY file, so it cannot start as a member"
+                    .to_owned(),
             )
         })?;
         self.set_phase(Phase::Starting);

@@ -32,10 +32,10 @@ impl NodeContext {
         let needs_majority = !end.is_certain || matches!(error, StorageError::Io { .. });
         if needs_majority && !Box::pin(self.are_others_healthy(identity)).await {
             return Err(Fault::Failed(format!(
-                "the log file {} is corrupt: {why}. This node may have lost its vote or its last \
-                 entries, so it replaces its log only while the other members form a healthy \
-                 majority. First start the other members, then this node. If no majority is left, \
-                 use `dos-cluster recover`",
+                "the log file {} is corrupt: {why}. This node can fetch a new log only while the \
+                 other members form a healthy majority, because it may have lost its vote or its \
+                 last entries. First start the other members, then this node. If a majority of the \
+                 servers is lost for good, use `dos-cluster recover`",
                 path.display()
             )));
         }

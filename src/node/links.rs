@@ -77,7 +77,7 @@ impl Links {
     pub(super) async fn probe(&self, peer_address: &str) -> Result<pb::ProbeResponse, String> {
         let channel = self
             .channel(peer_address)
-            .ok_or_else(|| format!("{peer_address:?} is not a host:port"))?;
+            .ok_or_else(|| format!("the address {peer_address:?} is not of the form HOST:PORT"))?;
         let mut client = BootstrapClient::new(channel);
         match time::timeout(ANSWER_WITHIN, client.probe(pb::ProbeRequest {})).await {
             Ok(Ok(response)) => Ok(response.into_inner()),

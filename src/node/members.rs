@@ -76,7 +76,7 @@ pub(super) async fn change_here(
             let voter = status.voters().any(|voter| voter.0 == node);
             if !voter {
                 return Err(ProposeError::Refused(format!(
-                    "{} is not a voter",
+                    "{} is not a voter, and only a voter can become the leader",
                     NodeId(node)
                 )));
             }
@@ -160,7 +160,7 @@ async fn fresh_successor(group: &Group) -> Result<NodeId, ProposeError> {
     let me = group.peers().identity().node;
     confirm(group, |status, silent| {
         best_voter(status, |node| node != me && !silent.contains(&node)).ok_or_else(|| {
-            "no other voter is up to date and answering: nobody to hand over to".to_owned()
+            "no other voter can become the leader: none is both up to date and answering".to_owned()
         })
     })
     .await
@@ -170,12 +170,14 @@ async fn fresh_successor(group: &Group) -> Result<NodeId, ProposeError> {
 fn check_successor(status: &GroupStatus, silent: &[NodeId], node: NodeId) -> Result<(), String> {
     if silent.contains(&node) {
         return Err(format!(
-            "{node} is not answering: start it, or see `dos-cluster status` for what it waits for"
+            "{node} is not answering: start it if it is down; otherwise `dos-cluster status` shows \
+             what is wrong"
         ));
     }
     if status.member(node).is_some_and(|it| it.is_stalled) {
         return Err(format!(
-            "{node} is too far behind: see `dos-cluster status`, and try again once it has caught up"
+            "{node} is too far behind the leader: try again once `dos-cluster status` shows that \
+             it has caught up"
         ));
     }
     check_majority(status, silent, None)
@@ -200,13 +202,13 @@ fn check_majority(
     let is_down =
         |voter: &NodeId| silent.contains(voter) && !status.member(*voter).is_some_and(is_there);
     let next = match status.voters().filter(is_down).count() {
-        0 => "see `dos-cluster status` for a disk that hangs, and try again",
+        0 => "check in `dos-cluster status` whether a disk hangs, and then try again",
         down if down * 2 < status.voters().count() => {
             "bring back the voter that is down, or remove it first"
         }
         _ => {
-            "bring one of them back; if they are lost for good, run `dos-cluster recover` on this \
-             node's data directory; that command says what may be lost"
+            "bring a missing voter back. If they are lost for good, run `dos-cluster recover` on \
+             this node's data directory: it reports what data may be lost"
         }
     };
     let missing = match missing.as_slice() {
@@ -215,10 +217,12 @@ fn check_majority(
     };
     Err(match gone {
         Some(gone) => format!(
-            "without {gone} there would be no majority: of the {staying} voters that stay, {missing} not answering; {next}"
+            "removing {gone} would leave no majority: of the {staying} remaining voters, {missing} \
+             not answering; {next}"
         ),
         None => format!(
-            "there is no majority for the change: of the {staying} voters, {missing} not answering; {next}"
+            "the change needs a majority of the {staying} voters, but {missing} not answering; \
+             {next}"
         ),
     })
 }

@@ -60,7 +60,8 @@ pub enum Fault {
     Storage(#[from] StorageError),
     /// A port is taken, or an address is invalid.
     #[error(
-        "cannot listen on {address} for {purpose}: {source}; is another node running there? choose another with --{flag}"
+        "cannot listen on {address} for {purpose}: {source}; is another node running there? Stop \
+         whatever uses the port, or choose another address with --{flag}"
     )]
     Listen {
         /// The address.
@@ -77,8 +78,8 @@ pub enum Fault {
     Group(#[from] StartError),
     /// The state is damaged, and the next start gets it anew.
     #[error(
-        "{damage}; start this node again: it then fetches a new log and state from the other members, and keeps the corrupt ones in \
-         {} until that is done",
+        "{damage}; start this node again, and it will fetch a new log and state from the other \
+         members. Until it has them, it keeps the corrupt files in {}",
         kept.display()
     )]
     RefillOrdered {

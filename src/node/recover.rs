@@ -36,7 +36,8 @@ pub enum RecoverError {
     NoNode(PathBuf),
     /// The node was never a member, or not yet when its log ends.
     #[error(
-        "{} holds nothing to recover: its log ends before {node} became a member; use another survivor's directory",
+        "cannot recover from {}: its log ends before {node} became a member; use the data \
+         directory of another surviving server",
         path.display()
     )]
     NotAMember {
@@ -47,8 +48,8 @@ pub enum RecoverError {
     },
     /// The node's next start throws its state away.
     #[error(
-        "{} cannot be trusted: its state differed from the majority's, and is marked for deletion; use another survivor's \
-         directory",
+        "cannot recover from {}: its data differed from that of the majority, and is marked for \
+         deletion; use the data directory of another surviving server",
         .0.display()
     )]
     Untrusted(PathBuf),

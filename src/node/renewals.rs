@@ -85,7 +85,7 @@ async fn propose(router: Router, mut batch: Vec<Waiting>) {
             answers
                 .filter(|it| it.len() == callers.len())
                 .ok_or_else(|| NodeError::LeaderLost {
-                    why: "the answer belongs to another command".to_owned(),
+                    why: "the leader's response does not match the request".to_owned(),
                 })
         });
     let answers = match decided.map_err(Status::from) {

@@ -30,7 +30,8 @@ pub enum NodeError {
     BadRequest(#[from] CodecError),
     /// The node has no identity yet.
     #[error(
-        "this node waits for `dos-cluster init` or `dos-cluster join`: it is not a member of a cluster yet"
+        "this node waits for `dos-cluster init` or `dos-cluster join`: it is not a member of \
+         a cluster yet"
     )]
     Waiting,
     /// This data directory must not become a member again, for the given reason.
@@ -52,7 +53,7 @@ pub enum NodeError {
     },
     /// The call was proposed, but no majority has answered.
     #[error(
-        "no majority answered{}: {missing}; the call may still be carried out",
+        "no majority answered{}: {missing}; the request may still take effect",
         within(*.after)
     )]
     NoQuorum {
@@ -63,7 +64,8 @@ pub enum NodeError {
     },
     /// The leader changed, or the connection to it broke, while the call was under way.
     #[error(
-        "the leader was lost while the call was under way ({why}); it may have been carried out: read before trying again"
+        "the leader was lost during the request ({why}). The request may have taken effect: check \
+         whether it did before you repeat it"
     )]
     LeaderLost {
         /// What broke.
@@ -71,7 +73,8 @@ pub enum NodeError {
     },
     /// This node did not reach the log index that a read asked for in time.
     #[error(
-        "this node has not applied log index {index} within {after:.1?} (it is at {applied}): ask another member"
+        "this node is behind, and did not catch up within {after:.1?} (it is at log index \
+         {applied}, and the request needs {index}): ask another member"
     )]
     Behind {
         /// The log index asked for.
@@ -82,7 +85,7 @@ pub enum NodeError {
         after: Duration,
     },
     /// The range goes beyond the journal.
-    #[error("bytes {from}..{to} of journal {journal} are not there: its tail is {tail}")]
+    #[error("journal {journal} ends at offset {tail}, so it does not have bytes {from}..{to}")]
     OutOfRange {
         /// The journal.
         journal: String,
@@ -95,14 +98,15 @@ pub enum NodeError {
     },
     /// A list is longer than one answer may be.
     #[error(
-        "the list is longer than the {} MiB of one answer: ask for one job or one worker, or use \
-         a newer client, which fetches the list in parts",
+        "the list exceeds the limit of {} MiB for a response: list only one job or one worker, or \
+         use a newer client, which fetches the list in parts",
         MESSAGE_BYTES_MAX >> 20
     )]
     ListTooLong,
     /// The journal's end was cut off, or replaced, during the read.
     #[error(
-        "journal {journal} was cut, or replaced by a snapshot, while it was read: read it again"
+        "journal {journal} was truncated, or replaced by a Raft snapshot, during the read: read it \
+         again"
     )]
     CutMeanwhile {
         /// The journal.
@@ -121,8 +125,8 @@ pub enum NodeError {
     Storage(#[from] StorageError),
     /// The node belongs to a cluster already.
     #[error(
-        "{address} belongs to cluster {cluster} already: an init happens once, and a join needs a \
-         waiting node with an empty data directory (`dos-cluster status` shows the cluster)"
+        "{address} belongs to cluster {cluster} already (see `dos-cluster status`). `init` and \
+         `join` accept only a server that was started with an empty data directory"
     )]
     AlreadyFormed {
         /// The node asked.
@@ -132,8 +136,8 @@ pub enum NodeError {
     },
     /// Another init or join is working with the same node.
     #[error(
-        "{address} was given to cluster {cluster} just now, by another init or join: wait for \
-         that command to finish, or try again in a few seconds"
+        "another `init` or `join` is adding {address} to cluster {cluster}: wait for that command \
+         to finish, or try again in a few seconds"
     )]
     InitUnderWay {
         /// The node asked.
@@ -150,7 +154,7 @@ pub enum NodeError {
         why: String,
     },
     /// The node that was to be admitted does not answer, or answers wrongly; nothing has happened.
-    #[error("cannot admit {address}: {why}")]
+    #[error("cannot add {address} to the cluster: {why}")]
     NoCandidate {
         /// Its address, as given.
         address: String,
@@ -176,7 +180,10 @@ pub enum NodeError {
         why: Arc<str>,
     },
     /// Raft has stopped on this node.
-    #[error("Raft has stopped on this node ({0}): see its log; ask another member")]
+    #[error(
+        "Raft has stopped on this node ({0}): use another member, and see this node's log output \
+         for details"
+    )]
     RaftStopped(String),
     /// The caller lacks the role that the call needs.
     #[error("{DENIED}{0}")]
@@ -285,11 +292,11 @@ impl From<ProposeError> for NodeError {
                 missing: "this node is not the leader".to_owned(),
             },
             ProposeError::Lost => Self::LeaderLost {
-                why: "its log was overwritten by another leader's".to_owned(),
+                why: "another leader has replaced its latest log entries".to_owned(),
             },
             ProposeError::NoQuorum => Self::NoQuorum {
                 after: Duration::ZERO,
-                missing: "a majority does not answer".to_owned(),
+                missing: "too few voters are reachable".to_owned(),
             },
             ProposeError::TooLarge { bytes } => Self::Rejected(Rejected::TooLarge {
                 what: what::COMMAND,
@@ -298,7 +305,7 @@ impl From<ProposeError> for NodeError {
             }),
             ProposeError::DiskFull(why) => Self::NoRoom { why },
             ProposeError::Stalled => Self::Overloaded {
-                what: "a hanging disk under its Raft log",
+                what: "a disk that hangs, so it cannot write its Raft log",
             },
             ProposeError::Stopped(why) => Self::RaftStopped(why),
             ProposeError::Refused(why) => Self::Refused(why),

@@ -66,8 +66,8 @@ impl Switchover<'_> {
                 }
                 Some(SwitchoverStage::Cancelled) => {
                     return Err(self.refusal(&format!(
-                        "{silent} did not agree in time: that host does not answer, is not ready, \
-                         or runs release 0.1.0; nothing was stopped"
+                        "host {silent} did not confirm the switchover in time, so nothing was \
+                         stopped. That host is unreachable, is not ready, or runs release 0.1.0"
                     )));
                 }
                 Some(SwitchoverStage::Accepted) => silent = from,
@@ -75,7 +75,9 @@ impl Switchover<'_> {
             }
             if Instant::now() >= deadline {
                 if lease.holder.is_none_or(|it| it.id != step.from) {
-                    return Err(self.refusal(&format!("{from} has given up the lease meanwhile")));
+                    return Err(self.refusal(&format!(
+                        "{from} stopped being the primary before the switchover began"
+                    )));
                 }
                 step.set_stage(SwitchoverStage::Cancelled);
                 self.client
@@ -168,7 +170,7 @@ fn choose(
         wanted,
     ) {
         (None, Some(_)) if is_wanted(&holder) => {
-            Err(format!("{} runs its program already", holder.host))
+            Err(format!("{} is already the primary", holder.host))
         }
         (None, Some(wanted)) => Err(format!("it has no standby on {wanted:?}")),
         (None, None) => Err("it has no standby".into()),
@@ -180,7 +182,8 @@ fn choose(
             Err(format!("the standby on {} has not caught up", standby.host))
         }
         _ if !holder.guarded => Err(format!(
-            "{} runs without --standby, so it cannot stand by; stop it instead",
+            "the primary, {}, runs without --standby, so it cannot become a standby; to move the \
+             program, stop `run` on that host",
             holder.host
         )),
         (Some(standby), _) => Ok((holder, standby)),

@@ -74,7 +74,7 @@ fn check_end(applied: &AppliedMark, promised: &SnapshotMeta) -> io::Result<()> {
         return Ok(());
     }
     Err(io::Error::other(format!(
-        "the snapshot to install ends at {:?}, but {:?} was promised",
+        "the Raft snapshot to install ends at log entry {:?}, but was expected to end at {:?}",
         applied.log_id, promised.last_log_id
     )))
 }

@@ -83,10 +83,10 @@ pub enum StartError {
     #[error("cannot read the state of this node: {0}")]
     State(#[from] std::io::Error),
     /// openraft refuses the log and state as they are.
-    #[error("cannot start Raft from what is on the disk: {0}")]
+    #[error("cannot start Raft from the stored log and state: {0}")]
     Raft(String),
     /// The timeouts do not fit together.
-    #[error("the Raft timeouts do not fit together: {0}")]
+    #[error("the Raft timeout settings are inconsistent: {0}")]
     Config(String),
 }
 
@@ -94,13 +94,13 @@ pub enum StartError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// This node does not lead; nothing has happened.
-    #[error("this node does not lead the cluster")]
+    #[error("this node is not the leader")]
     NotLeader {
         /// The leader, if known.
         leader: Option<NodeId>,
     },
     /// The leader changed while the command was on its way: it may still be committed.
-    #[error("the leader changed while the command was under way; it may have been carried out")]
+    #[error("the leader changed during the request; the request may have taken effect")]
     Lost,
     /// No majority answers.
     #[error("no majority of the voters answers")]
@@ -109,10 +109,10 @@ pub enum ProposeError {
     #[error("{0}")]
     DiskFull(Arc<str>),
     /// The disk under this node's log cannot keep up; nothing has happened.
-    #[error("the disk under this node's log hangs")]
+    #[error("the disk that stores this node's Raft log is not responding")]
     Stalled,
     /// The command is longer than a log entry may be; nothing has happened.
-    #[error("the command of {bytes} bytes is too large: {COMMAND_BYTES_MAX} bytes are the limit")]
+    #[error("the request has {bytes} bytes, but the limit is {COMMAND_BYTES_MAX} bytes")]
     TooLarge {
         /// The encoded length.
         bytes: usize,
@@ -430,7 +430,7 @@ impl Group {
             // Raft drops the responder only when it stops.
             let result = decided
                 .await
-                .map_err(|_| ProposeError::Stopped("the command got no answer".to_owned()))?;
+                .map_err(|_| ProposeError::Stopped("a request was left unanswered".to_owned()))?;
             result.map_err(write_error).and_then(proposed)
         })
     }
@@ -730,9 +730,9 @@ fn check_known(since: ClusterVersion, in_force: ClusterVersion) -> Result<(), Pr
         return Ok(());
     }
     Err(ProposeError::Refused(format!(
-        "this needs version {since} of the cluster, which has {in_force}. The cluster's version \
-         rises automatically once every member runs a release that supports the new one: upgrade \
-         them all, and make sure that each is up"
+        "this needs version {since} of the cluster, but the cluster is at version {in_force}. \
+         Upgrade all members, and make sure that each is running: the cluster's version then rises \
+         automatically"
     )))
 }
 
@@ -755,8 +755,9 @@ fn write_error(error: ClientWriteError<TypeConfig>) -> ProposeError {
         ClientWriteError::ChangeMembershipError(
             ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_),
         ) => {
-            let why = "an earlier change or election still waits for a majority of the voters: `dos-cluster status` shows who is \
-                       missing; start those, and try again";
+            let why = "an earlier membership change or election is still waiting for a majority \
+                       of the voters: start the voters that `dos-cluster status` shows as missing, \
+                       and try again";
             ProposeError::Membership(why.to_owned())
         }
         ClientWriteError::ChangeMembershipError(error) => {
@@ -787,6 +788,6 @@ mod tests {
         assert_eq!(check_known(old, new), Ok(()));
         assert_eq!(check_known(new, new), Ok(()));
         let refused = check_known(new, old).unwrap_err().to_string();
-        assert!(refused.contains("upgrade them all"), "{refused}");
+        assert!(refused.contains("Upgrade all members"), "{refused}");
     }
 }

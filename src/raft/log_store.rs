@@ -220,11 +220,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         // IMPORTANT: applied entries were committed. Another leader can lack them only if a majority has lost its disks' content.
         if kept < applied {
             return Err(io::Error::other(format!(
-                "the leader's log differs from this node's after entry {kept}, but this node has \
-                 applied up to {applied}: most members were probably started on earlier copies of \
-                 their data directories. This node's data is left unchanged. To replace it with \
-                 the other members' data, remove this node with `dos-cluster member remove` and \
-                 join it with an empty data directory"
+                "the leader's log lacks committed entries: it differs from this node's after entry \
+                 {kept}, and this node has applied up to {applied}. Probably most members were \
+                 started from old copies of their data directories. This node's data is left \
+                 unchanged. To replace it with the other members' data, first remove this node \
+                 with `dos-cluster member remove`, then join it with an empty data directory"
             )));
         }
         self.promises.note_replaced();

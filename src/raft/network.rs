@@ -239,7 +239,7 @@ impl PeerClient {
         }
         if self.promises.awaits_greetings() {
             return Some(Err(unreachable(
-                "this node waits for a starting member before it stands for election",
+                "this node does not stand for election until another member has finished starting",
             )));
         }
         self.promises.lost().map(|lost| Ok(lost.refusal()))
@@ -330,7 +330,9 @@ fn until_purged(
                 biased;
                 () = purged_past(&mut purged, has) => {
                     tracing::info!(%target, has, "too far behind to follow from the log; it gets a snapshot");
-                    yield Err(unreachable(format!("{target} is too far behind to follow from the log")));
+                    yield Err(unreachable(format!(
+                        "{target} is too far behind to catch up from the log, and needs a snapshot"
+                    )));
                     return;
                 }
                 answer = answers.next() => {
@@ -477,7 +479,9 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             }
             Err(SendError::Unreadable(error)) => {
                 self.transfers.doubt(image);
-                Status::failed_precondition(format!("the snapshot cannot be read here: {error}"))
+                Status::failed_precondition(format!(
+                    "this node cannot read its Raft snapshot: {error}"
+                ))
             }
             Err(SendError::Refused(status)) => {
                 // A file that does not match its checksum may have changed here since that was taken.

@@ -348,7 +348,7 @@ impl PeerBook {
             Some(to) if to != self.identity.node => {
                 let me = self.identity.node;
                 Err(self.refuse(format!(
-                    "this is {me}, not {to}: an address in the membership is wrong"
+                    "a message for {to} has reached {me}: an address in the membership is wrong"
                 )))
             }
             _ => Ok(from),
@@ -380,16 +380,16 @@ impl PeerBook {
             ));
         }
         if header.group != GroupId::default().0 {
-            return refuse(format!("this node has no group {}", header.group));
+            return refuse(format!("this node has no Raft group {}", header.group));
         }
         let from = NodeId(header.from);
         let members = self.view.members();
         let known = members.get(&from).map(|member| member.incarnation);
         if known.is_some_and(|incarnation| incarnation != header.from_incarnation) {
             return refuse(format!(
-                "{from} has another data directory than the one that joined: a wiped or foreign \
-                 directory must not rejoin under an old node id; first run `dos-cluster member \
-                 remove {from}`, then `dos-cluster join` with an empty data directory"
+                "{from} has another data directory than the one with which it joined, and must not \
+                 rejoin under its old node id. First run `dos-cluster member remove {from}`, then \
+                 `dos-cluster join` with an empty data directory"
             ));
         }
         Ok(from)

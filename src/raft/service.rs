@@ -192,7 +192,7 @@ fn append_request(
         next = next.saturating_add(1);
         let bytes = entry.payload_bytes as usize;
         if bytes > ENTRY_BYTES_MAX {
-            return Err(CodecError::field("entries", "one is too large"));
+            return Err(CodecError::field("entries", "a log entry is too large"));
         }
         if bytes > payloads.len() {
             return Err(CodecError::field("entries", "their payloads are missing"));
@@ -402,8 +402,11 @@ impl pb::raft_server::Raft for RaftService {
     ) -> Result<Response<pb::RaftSnapshotResponse>, Status> {
         let mut chunks = request.into_inner();
         let first = chunks.message().await?.and_then(|chunk| chunk.manifest);
-        let manifest = first
-            .ok_or_else(|| Status::invalid_argument("a snapshot must begin with its manifest"))?;
+        let manifest = first.ok_or_else(|| {
+            Status::invalid_argument(
+                "the first message of a snapshot transfer must contain the manifest",
+            )
+        })?;
         self.peers.check(manifest.header.as_ref())?;
         let vote = vote_from_pb(manifest.vote).map_err(|e| bad(&e))?;
         if let Some(newer) = self.newer_vote(&vote) {

@@ -380,8 +380,10 @@ fn open_image(
             Ok(None)
         }
         Err(error) => Err(io::Error::other(format!(
-            "the state ends before the log begins, and the snapshot {dir}, which has the entries in between, is corrupt: {error}; cure: \
-             remove this member with `dos-cluster member remove`, and join it again with an empty data directory"
+            "the Raft snapshot {dir} is corrupt: {error}. This node cannot start without it, \
+             because its log no longer has all the entries that its database lacks. First remove \
+             this member with `dos-cluster member remove`, then join it again with an empty data \
+             directory"
         ))),
     }
 }

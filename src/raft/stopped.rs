@@ -181,6 +181,6 @@ pub(crate) async fn begin_restored(
     wal.append(entries.collect(), on_durable)?;
     durable
         .await
-        .map_err(|_| io::Error::other("the log's writer has ended"))??;
+        .map_err(|_| io::Error::other("the thread that writes the Raft log has stopped"))??;
     Ok(wal.close().await?)
 }

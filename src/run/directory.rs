@@ -154,8 +154,9 @@ pub(crate) async fn export(dir: &Path, to: &Path) -> Result<(u64, bool), ClientE
     if LocalVolume::is_half_repaired(&volume) {
         return Err(ClientError::unusable(
             dir,
-            "its resync was interrupted, so its files are a mix of two states",
-            "start `dos-cluster run` there to finish it, or get the files with `dos-cluster restore --copy`",
+            "a resync was interrupted, so the directory has a mix of old and new files",
+            "start `dos-cluster run` there to finish the resync, or get the files with \
+             `dos-cluster restore --copy`",
         ));
     }
     if !volume.join(format::JOURNAL).exists() {
@@ -166,7 +167,7 @@ pub(crate) async fn export(dir: &Path, to: &Path) -> Result<(u64, bool), ClientE
     if is_inside(to, &locked.path) {
         return Err(ClientError::unusable(
             to,
-            "it is inside the exported directory",
+            "it is inside the directory that is being exported",
             "choose another directory",
         ));
     }

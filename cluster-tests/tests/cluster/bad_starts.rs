@@ -127,7 +127,7 @@ async fn an_init_happens_once() {
 
     phase("a second one names the cluster that is there");
     let second = cluster.cli(&["init", "--nodes", &nodes]).await;
-    let _ = second.exits_with(4, &["belongs to cluster", &formed, "an init happens once"]);
+    let _ = second.exits_with(4, &["belongs to cluster", &formed, "empty data directory"]);
 
     phase("so does one that asks a fresh node to take members away");
     let fresh = cluster.add_node();

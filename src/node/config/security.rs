@@ -24,7 +24,7 @@ impl TlsMode {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let mut all = [Self::Accept, Self::Dial, Self::Require].into_iter();
         all.find(|mode| mode.as_str() == text.trim())
-            .ok_or_else(|| "there is no such mode".to_owned())
+            .ok_or_else(|| "it is not a TLS mode".to_owned())
     }
 }
 
@@ -43,7 +43,7 @@ impl HttpAuth {
         match text.trim() {
             "viewer" => Ok(Self::Viewer),
             "none" => Ok(Self::None),
-            _ => Err("there is no such rule".to_owned()),
+            _ => Err("it is not a role that this setting accepts".to_owned()),
         }
     }
 }

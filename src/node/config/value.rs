@@ -48,7 +48,7 @@ pub(crate) fn bytes(text: &str, allowed: RangeInclusive<u64>) -> Result<u64, Str
         .map_err(|_| "it is not a number of bytes".to_owned())?;
     let bytes = number
         .checked_mul(unit)
-        .ok_or_else(|| "it is larger than any size".to_owned())?;
+        .ok_or_else(|| "it is too large".to_owned())?;
     if allowed.contains(&bytes) {
         Ok(bytes)
     } else {

@@ -188,7 +188,7 @@ impl Disk {
         if space.free < kept.saturating_add(bytes) {
             let (free, kept) = (ByteSize(space.free), ByteSize(kept));
             return Err(format!(
-                "the free space is {free}, and {kept} are kept for appends"
+                "the disk has only {free} free, and {kept} must be kept for appends to journals"
             ));
         }
         match fs::inodes(&self.dir) {

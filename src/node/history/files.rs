@@ -142,7 +142,10 @@ impl FilesRead {
         if let Some(since) = request.ranges_since
             && request.since.replace(since).is_some()
         {
-            return Err(refusal(&name, "both `since` and `ranges_since` are given"));
+            return Err(refusal(
+                &name,
+                "the request must not set both `since` and `ranges_since`",
+            ));
         }
 
         let (new, old) = views(&keeper.view().read(), &name, &request)?;
@@ -278,7 +281,9 @@ impl FilesRead {
             .as_ref()
             .is_some_and(|it| Some(it.end().0) != self.request.since)
         {
-            return Err(End::Refused("no record ends at `since`"));
+            return Err(End::Refused(
+                "the requested offset `since` is not at the end of a record",
+            ));
         }
         // The walks may have passed indexes that were added meanwhile.
         self.keeper.view().stored().await?;
@@ -309,7 +314,9 @@ impl FilesRead {
                 .await;
             pushed?;
             if self.request.all && walk.memory_bytes() > INDEX_BYTES_MAX {
-                return Err(End::Refused("it has too many records that are not indexed"));
+                return Err(End::Refused(
+                    "too much of the journal has not been indexed yet",
+                ));
             }
             self.send(Vec::new(), None).await?;
         }
@@ -362,35 +369,49 @@ fn views(
     let is_plain =
         request.since.is_none() && request.records_of.is_empty() && !request.checks_rewind;
     if history.is_none() && !(request.all && is_plain && journal.kind == JournalKind::Ops) {
-        return Err(refusal(name, "its worker is not one of `run`"));
+        return Err(refusal(
+            name,
+            "the journal's worker does not use `dos-cluster run`",
+        ));
     }
     if !state.has_pieces() {
         return Err(refusal(
             name,
-            "the cluster has members of an earlier release",
+            "not all servers support this request yet; finish the cluster's upgrade",
         ));
     }
     if request.ranges.len() > RANGES_MAX {
         return Err(refusal(
             name,
-            &format!("more than {RANGES_MAX} ranges are asked for"),
+            &format!("the request has more than the limit of {RANGES_MAX} ranges"),
         ));
     }
     if (journal.id.0, journal.end_cuts()) != (request.id, request.end_cuts) {
-        return Err(refusal(name, "it was cut or rewound meanwhile"));
+        return Err(refusal(
+            name,
+            "the journal was truncated or rewound after the read began",
+        ));
     }
     let view = |base, at| {
         let view = state.view(journal, Offset(base)).journal;
         // A whole state is before all kept records.
         let is_kept = (view.own_from()..=view.tail).contains(&Offset(at));
-        let gone = || refusal(name, &format!("it has no records at {at}"));
+        let gone = || {
+            refusal(
+                name,
+                &format!("offset {at} is outside the history that the cluster keeps"),
+            )
+        };
         is_kept.then_some(view).ok_or_else(gone)
     };
     let position = request.position;
     match request.since {
         None => Ok((view(position, position)?, None)),
         Some(since) if history.is_some_and(|it| Offset(since) < it.kept_from(journal)) => {
-            Err(refusal(name, &format!("its records at {since} are gone")))
+            Err(refusal(
+                name,
+                &format!("the history at offset {since} is no longer kept"),
+            ))
         }
         Some(since) if request.records_of.is_empty() => {
             Ok((view(position, position)?, Some(view(since, since)?)))

@@ -154,14 +154,19 @@ impl Keeper {
         removed_bytes: u64,
     ) -> Result<(), String> {
         if files.is_being_imported() {
-            return Err("its import was not finished then; choose a later state".into());
+            return Err(
+                "at that time, the import was not finished, so files were still missing; choose a \
+                 later state"
+                    .into(),
+            );
         }
         let began = Instant::now();
         while let Some((host, lacking)) = self.short_host(id, files.files_bytes + removed_bytes) {
             if began.elapsed() >= REPORTED_WITHIN {
                 let lacking = ByteSize(lacking.next_multiple_of(1 << 20));
                 return Err(format!(
-                    "{host} cannot hold those files: free {lacking} on its disk, or stop `run` there"
+                    "host {host} has too little disk space for the rewound files: free {lacking} \
+                     on its disk, or stop `run` there"
                 ));
             }
             time::sleep(ROUND_EVERY).await;

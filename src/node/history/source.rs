@@ -21,7 +21,7 @@ const REST_MAX: Duration = Duration::from_secs(1);
 /// Why work on a journal cannot go on.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Stop {
-    #[error("the journal has changed meanwhile")]
+    #[error("the journal changed while this node was processing it")]
     Changed,
     #[error(transparent)]
     Unreadable(#[from] StorageError),

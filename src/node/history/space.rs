@@ -139,7 +139,8 @@ impl Space {
         // Rounded, so that the text does not change with every write.
         let needed = ByteSize(bytes.next_multiple_of(1 << bytes.ilog2().saturating_sub(2)));
         Err(format!(
-            "a compaction needs about {needed} of free space on each server: enlarge the disks, or remove more files"
+            "a compaction needs about {needed} of free space on each server: enlarge the disks, or \
+             remove some of the worker's files"
         ))
     }
 }

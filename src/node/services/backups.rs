@@ -35,7 +35,11 @@ impl Backups {
     fn image(&self, id: u64) -> Result<Arc<HeldImage>, NodeError> {
         let image = self.context.backups.get(id);
         image.ok_or_else(|| {
-            NodeError::Refused("this node no longer has that image: begin the backup again".into())
+            NodeError::Refused(
+                "this node no longer has the Raft snapshot that the backup was copying: start the \
+                 backup again"
+                    .into(),
+            )
         })
     }
 }
@@ -80,7 +84,7 @@ impl pb::backups_server::Backups for Backups {
         let request = request.into_inner();
         let image = self.image(request.id)?;
         let path = image.file(&request.name).ok_or_else(|| {
-            let why = format!("the image has no file {:?}", request.name);
+            let why = format!("the backup's Raft snapshot has no file {:?}", request.name);
             NodeError::from(CodecError::field("name", why))
         })?;
         let (context, id) = (self.context.clone(), request.id);

@@ -188,7 +188,9 @@ impl pb::cluster_server::Cluster for Cluster {
                 Ok(Response::new(pb::TransferLeaderResponse { leader_id }))
             }
             _ => Err(NodeError::Membership(
-                "leadership did not move in time: see `dos-cluster status`".to_owned(),
+                "the leadership transfer did not finish in time: `dos-cluster status` shows the \
+                 current leader"
+                    .to_owned(),
             )
             .into()),
         }

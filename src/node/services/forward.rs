@@ -216,7 +216,7 @@ fn decided(
             log_index,
         }),
         Ok(_) => Err(Status::internal(
-            "the answer to a batch of appends belongs to another command",
+            "the leader's result for a batch of appends does not match the request",
         )),
         Err(error) => Err(failed(error)),
     }

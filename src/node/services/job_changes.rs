@@ -86,7 +86,7 @@ pub(super) async fn join_rollback(
 }
 
 fn changed_meanwhile() -> Refusal {
-    Refusal::Other("the job was being changed; try again".into())
+    Refusal::Other("another request changed the job at the same time; try again".into())
 }
 
 /// Has a step decided, if it `is_of_call`. The calls need different roles.
@@ -99,7 +99,7 @@ pub(super) async fn change(
     let command = ChangeJob::try_from(request).map_err(NodeError::from)?;
     if !is_of_call(&command.step) {
         return Err(NodeError::Refused(
-            "the requested step is not allowed in this gRPC method".into(),
+            "this gRPC method does not accept the `step` that the request contains".into(),
         )
         .into());
     }

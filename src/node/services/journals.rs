@@ -75,7 +75,10 @@ impl pb::journals_server::Journals for Journals {
         let active = self.context.active()?;
         let first = input.message().await?.and_then(|message| message.request);
         let Some(append_request::Request::Open(open)) = first else {
-            let error = CodecError::field("request", "a stream must begin by opening a journal");
+            let error = CodecError::field(
+                "request",
+                "the first message of an append stream must open a journal",
+            );
             return Err(NodeError::from(error).into());
         };
         let journal = journal_from_pb(open.journal.clone()).map_err(NodeError::from)?;
@@ -413,7 +416,7 @@ async fn open_journal(
     match proposed.answer? {
         Outcome::JournalOpened(opened) => Ok((opened, proposed.log_index)),
         other => Err(NodeError::LeaderLost {
-            why: format!("the answer belongs to another command: {other:?}"),
+            why: format!("the leader's response does not match the request: {other:?}"),
         }),
     }
 }

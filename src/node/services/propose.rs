@@ -64,7 +64,8 @@ pub(super) async fn decide_until<A>(
     let proposed = Box::pin(active.router.propose(command, until)).await?;
     let decided = proposed.answer.map_err(NodeError::from)?;
     if is_of_worker && decided == crate::domain::Decision::JobUnchanged.into() {
-        let why = "that would destroy a new savepoint; `dos-cluster job bookmark --list` shows it";
+        let why = "the request would destroy a savepoint that was created just now; \
+                   `dos-cluster job bookmark --list` shows the savepoints";
         return Err(NodeError::Refused(why.into()).into());
     }
 
@@ -72,7 +73,7 @@ pub(super) async fn decide_until<A>(
     let answer = outcome
         .and_then(answer)
         .ok_or_else(|| NodeError::LeaderLost {
-            why: "the answer belongs to another command".to_owned(),
+            why: "the leader's response does not match the request".to_owned(),
         })?;
     Ok(Response::new(answer))
 }

@@ -46,7 +46,7 @@ impl Workers {
     ) -> Result<Response<pb::ReportCopyResponse>, Status> {
         if !request.get_ref().change.as_ref().is_none_or(is_allowed) {
             return Err(NodeError::Refused(
-                "the requested change is not allowed in this gRPC method".into(),
+                "this gRPC method does not accept the `change` that the request contains".into(),
             )
             .into());
         }
@@ -75,7 +75,8 @@ impl Workers {
         let runs = lease.is_some_and(|it| it.holder.is_some() && !it.is_stopped());
         match &*group.peers().disks().watch().borrow() {
             Some(full) if runs && full.no_folding => Err(NodeError::Refused(format!(
-                "a restart may not finish, so nothing was stopped: {}",
+                "nothing was stopped, because the cluster may have no room for the program's last \
+                 writes: {}",
                 full.why
             ))),
             _ => Ok(()),
@@ -290,7 +291,8 @@ impl pb::workers_server::Workers for Workers {
             let takes_data = self.takes_data(request.get_ref().worker.clone())?;
             takes_data.map_err(|why| {
                 NodeError::Refused(format!(
-                    "a switchover cannot finish, so nothing was stopped: {why}"
+                    "nothing was stopped, because a switchover needs room in the cluster for the \
+                     program's last writes: {why}"
                 ))
             })?;
         }
@@ -345,7 +347,7 @@ impl pb::workers_server::Workers for Workers {
         let worker = worker_from_pb(request.worker).map_err(NodeError::from)?;
         if request.positions.len() > POSITIONS_MAX {
             return Err(NodeError::Refused(format!(
-                "a call takes {POSITIONS_MAX} positions at most"
+                "a request may contain at most {POSITIONS_MAX} positions"
             ))
             .into());
         }

@@ -134,7 +134,9 @@ async fn refill_from(
             Checked::Intact(range) => from = range.to,
             Checked::Corrupt { at, needed } => {
                 let done = match last.replace((at, needed.from)) == last {
-                    true => Err(format!("offset {at} cannot be read after its repair")),
+                    true => Err(format!(
+                        "offset {at} is still unreadable after it was repaired"
+                    )),
                     false => refill(active, at, needed).await,
                 };
                 match done {
@@ -162,11 +164,12 @@ async fn refill(active: &ActiveNode, at: Offset, needed: StoredRange) -> Result<
     let cuts = || view.read().named_journal(journal).map(|it| it.end_cuts());
     let cuts_before = cuts();
     let cure = cure(&view.read(), needed);
-    let (stat, offsets) =
-        match cure.ok_or("the bytes belong to a compaction that is not finished")? {
-            Cure::Fetch(stat, offsets) => (stat, offsets),
-            Cure::DropIndex(of) => return drop_index(active, of, needed.from).await,
-        };
+    let (stat, offsets) = match cure
+        .ok_or("the corrupt bytes were written by a compaction that has not finished yet")?
+    {
+        Cure::Fetch(stat, offsets) => (stat, offsets),
+        Cure::DropIndex(of) => return drop_index(active, of, needed.from).await,
+    };
     let name = journal_from_pb(stat.journal.clone()).map_err(|error| error.to_string())?;
 
     // A chunk may begin with bytes that nothing needs, and that no other member gives.
@@ -176,7 +179,7 @@ async fn refill(active: &ActiveNode, at: Offset, needed: StoredRange) -> Result<
         data.extend(fetch(active, offsets, &stat).await?);
     }
     if cuts() != cuts_before {
-        return Err("the journal was cut meanwhile".to_owned());
+        return Err("the journal was truncated during the repair".to_owned());
     }
 
     let store = view.store().clone();
@@ -248,7 +251,7 @@ async fn drop_index(active: &ActiveNode, journal: JournalId, at: Offset) -> Resu
         .await
     {
         true => Ok(()),
-        false => Err("this member is behind".to_owned()),
+        false => Err("this node did not apply the repair's log entry in time".to_owned()),
     }
 }
 
@@ -260,7 +263,9 @@ async fn fetch(
 ) -> Result<Vec<u8>, String> {
     let group = active.router.group();
     if !group.is_matched() {
-        return Err("the other members may have another history".to_owned());
+        return Err(
+            "this node has not yet confirmed that its Raft log matches the leader's".to_owned(),
+        );
     }
     let me = active.router.me();
     let others: Vec<NodeId> = {
@@ -285,7 +290,7 @@ async fn fetch(
         };
         match read(client, request, stat).await {
             Ok(data) if data.len() as u64 == to.since(from) => return Ok(data),
-            Ok(_) => why = format!("{node} has only a part of it"),
+            Ok(_) => why = format!("{node} sent only a part of the requested bytes"),
             Err(status) => {
                 if status.code() == tonic::Code::DataLoss && nth + 1 < FETCHED_BYTES.len() {
                     attempts.push_back((node, nth + 1));
@@ -323,10 +328,14 @@ async fn read(
                     !stat.goes_on(now, from) || from < own_from.0 && now.folded != stat.folded
                 }) =>
             {
-                return Err(Status::aborted("the journal was cut meanwhile"));
+                return Err(Status::aborted(
+                    "the journal was truncated during the repair",
+                ));
             }
             Some(Response::Data(part)) if crc32c::crc32c(&part.data) != part.crc32c => {
-                return Err(Status::data_loss("a part was corrupted in transit"));
+                return Err(Status::data_loss(
+                    "the fetched bytes were corrupted in transit",
+                ));
             }
             Some(Response::Data(part)) => data.extend_from_slice(&part.data),
             _ => {}

@@ -382,7 +382,7 @@ impl SnapshotReceiver {
                 incoming.check_files_again(&manifest.files)?;
                 // Not `io_failed`, because a failed read must not stop this node.
                 Err(Status::internal(format!(
-                    "cannot read the snapshot received: {error}"
+                    "cannot read the received Raft snapshot: {error}"
                 )))
             }
             Err(Unfit::Damaged(why)) => {
@@ -419,7 +419,8 @@ impl SnapshotReceiver {
         } else {
             let found = found.meta();
             Err(Unfit::Damaged(format!(
-                "the files received are of snapshot {found}, but {meta} was offered"
+                "the received files belong to snapshot {found}, but the sender announced snapshot \
+                 {meta}"
             )))
         }
     }
@@ -441,7 +442,7 @@ impl SnapshotReceiver {
 
 /// The answer to a sender whose image is no longer the one that is received.
 fn superseded() -> Status {
-    Status::unavailable("another snapshot was offered meanwhile")
+    Status::unavailable("the transfer of a newer Raft snapshot has replaced this transfer")
 }
 
 /// Why a received image is not handed to Raft.

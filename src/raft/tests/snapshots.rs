@@ -328,7 +328,7 @@ async fn a_snapshot_that_is_not_what_was_promised_leaves_the_state_alone() {
     };
     let installed = state.install_snapshot(&promised, snapshot).await;
     let error = installed.unwrap_err().to_string();
-    assert!(error.contains("was promised"), "{error}");
+    assert!(error.contains("was expected to end at"), "{error}");
     assert_eq!(store.applied().unwrap(), before);
 }
 

@@ -250,7 +250,7 @@ async fn a_rewind_needs_only_the_files_on_a_host_and_fails_if_the_program_does()
     b.fails(
         "$BIN worker rewind shop/db --yes --at large",
         4,
-        &["host1", "cannot hold"],
+        &["host1", "too little disk space"],
     )
     .await;
     assert_eq!(holder.said().matches("started\n").count(), 2);
