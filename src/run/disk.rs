@@ -320,7 +320,8 @@ impl Shared {
         self.failure.send_replace(Some(ClientError::unusable(
             self.path.clone(),
             format!("a write to its disk has failed: {error}"),
-            "repair the disk and start again; the local copy is then restored from the cluster",
+            "repair the disk and start `run` again; the local copy is then restored from the \
+             cluster",
         )));
     }
 }

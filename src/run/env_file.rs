@@ -23,7 +23,7 @@ type Fault = (usize, &'static str);
 
 /// Most lines that one message names.
 const NAMED_MAX: usize = 50;
-const TOO_LONG: &str = "the variable has 128 KiB or more; put the value into a file";
+const TOO_LONG: &str = "the variable is 128 KiB or larger; put the value into a file";
 
 impl EnvFile {
     /// The error names the file, the line and the cure.
@@ -33,7 +33,7 @@ impl EnvFile {
             .and_then(|it| it.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes));
         let parsed = match read {
             Err(error) => Err(error.to_string()),
-            Ok(length) if length > FILE_BYTES_MAX => Err("it has more than 512 KiB".into()),
+            Ok(length) if length > FILE_BYTES_MAX => Err("the file is larger than 512 KiB".into()),
             Ok(_) => Self::parse(&bytes).map_err(|faults| {
                 Vec::from_iter(
                     faults
@@ -104,7 +104,7 @@ impl Parser {
         let name = take_name(rest).inspect_err(|_| _ = take_line(rest))?;
         let value = self.take_value(rest);
         if self.values.iter().any(|(other, _)| other == name) {
-            return Err("an earlier line has set this name; remove one of them");
+            return Err("an earlier line sets this variable too; remove one of the two lines");
         }
 
         // Later lines that use a wrong value are not wrong themselves.
@@ -158,7 +158,9 @@ impl Parser {
                 // Parsers disagree on `$${` and on `\$` without quotes.
                 '$' | '\\' if after.starts_with("${") || c == '$' && !is_quoted => {
                     return Err(
-                        "this `$` is not expanded; write `${NAME}`, or put the value in single quotes if the `$` belongs to it",
+                        "the `$` on this line is ambiguous, so it is not expanded; write \
+                         `${NAME}` to insert a variable, or put the value in single quotes to \
+                         keep a literal `$`",
                     );
                 }
                 _ => {
@@ -174,13 +176,15 @@ impl Parser {
     fn value_of(&mut self, name: &str) -> Result<&str, &'static str> {
         let found = self.values.iter().find(|it| it.0 == name);
         let (_, value) = found.ok_or(
-            "this `${...}` is not expanded, because no earlier line has that name; set the \
-             variable on an earlier line, or write the value out",
+            "`${...}` names a variable that no earlier line sets; set the variable on an earlier \
+             line, or write its value here",
         )?;
         self.expanded_bytes += value.len();
         (self.expanded_bytes <= FILE_BYTES_MAX)
             .then_some(value.as_str())
-            .ok_or("the expansions add more than 512 KiB; put the values into files")
+            .ok_or(
+                "expanding `${...}` adds more than 512 KiB in total; put large values into files",
+            )
     }
 }
 
@@ -234,7 +238,8 @@ fn unquoted(line: &str) -> Result<&str, &'static str> {
 
     if value.ends_with('\\') || value.starts_with(['`', '\u{2018}', '\u{201c}', '\u{201e}']) {
         return Err(
-            "the value ends with a backslash, or begins with another kind of quote; put it in single quotes",
+            "the value ends with a backslash, or begins with a backtick or a typographic quote; \
+             put the value in single quotes",
         );
     }
     Ok(value)

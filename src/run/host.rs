@@ -59,7 +59,8 @@ impl Host {
     ) -> Result<Option<pb::WorkerStat>, ClientError> {
         match stat {
             Some(stat) if stat.lease.is_none() && stat.journals > 0 => Err(self.refuse(
-                "it was not made by `run`; choose another name. To keep its files, restore them and use --import",
+                "a worker of that name exists, but was not made by `run`; choose another name. \
+                 To reuse the existing worker's files, restore them and use --import",
             )),
             stat => Ok(stat),
         }
@@ -67,8 +68,8 @@ impl Host {
 
     pub(super) fn held_by(&self, holder: &pb::Runner) -> ClientError {
         self.refuse(format!(
-            "{} holds it; stop that `run`, use --take-over to replace it, or use --standby on \
-             another host",
+            "the `run` on {} holds it as the primary; stop that `run`, use --take-over to \
+             replace it, or use --standby on another host",
             holder.host
         ))
     }

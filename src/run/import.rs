@@ -53,7 +53,8 @@ impl Creation<'_> {
         let Some(name) = directory.plain_files()?.into_iter().next() else {
             if self.run.import && self.run.standby && !has_data && !directory.volume().exists() {
                 return Err(self.host.refuse(
-                    "there is nothing to import here; start the host that has the files first",
+                    "there is nothing to import on this host; first start `run` on the host that \
+                     has the files",
                 ));
             }
             return Ok(());
@@ -73,8 +74,8 @@ impl Creation<'_> {
 
     fn on_both_sides(&self, name: &OsStr) -> ClientError {
         self.host.refuse(format!(
-            "it has data already, and {} has other files, such as {}; move those files away, or \
-             import them as another worker",
+            "the worker has data already, and {} has other files, such as {}; move those files \
+             away, or import them as another worker",
             self.run.dir.display(),
             name.display()
         ))
@@ -112,7 +113,8 @@ impl Creation<'_> {
                 && fs::canonicalize(&path).is_ok_and(|to| !to.starts_with(top))
             {
                 self.host.note(format!(
-                    "{} leads out of the directory: the cluster keeps only the link",
+                    "the symbolic link {} leads out of the directory: the cluster keeps only the \
+                     link, and not its target",
                     path.display()
                 ));
             }
@@ -123,9 +125,10 @@ impl Creation<'_> {
     fn differs(&self, original: &Path) -> ClientError {
         let (path, own) = (original.display(), self.directory.path.join(RUN_DIR));
         self.host.refuse(format!(
-            "{path} differs from what was imported; to keep it, first move back what is in \
-             {0}/{IMPORTED}, then remove {0}, and then import the files as another worker. To go \
-             on with the cluster's files instead, move that file away",
+            "{path} differs from what was imported into the cluster. To use the cluster's \
+             version, move that file away. To keep the local version, first move any files in \
+             {0}/{IMPORTED} back to --dir, then remove {0}, and then import the files as another \
+             worker",
             own.display()
         ))
     }
@@ -401,7 +404,7 @@ impl Import {
             read_data(&file, |at, block| self.write(number, at, block))?;
             if inode_of(&file.metadata()?).changed != inode_of(found).changed {
                 return Err(io::Error::other(
-                    "it changed during the import; stop the program that writes it",
+                    "the file changed during the import; stop the program that writes it",
                 ));
             }
         }

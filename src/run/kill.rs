@@ -155,7 +155,8 @@ pub(super) fn warn_of_engine(run: &Run, client: &str) {
     }
     if run.is_private() {
         tracing::warn!(
-            "only this user may enter {}, so the engine of {client} cannot; add --allow-other, and a line `user_allow_other` to /etc/fuse.conf",
+            "only this user may enter {}, so the engine of {client} cannot access it; add \
+             --allow-other, and a line `user_allow_other` to /etc/fuse.conf",
             run.dir.display()
         );
     }

@@ -62,12 +62,12 @@ impl ArchiveFlags {
         match (given, read_key(kept)?) {
             (Some(given), Some(old)) if given.id() != old.id() && !moves => {
                 Err(Failure::refused(format!(
-                    "{} has another key than --archive-key-file, and an archive may still need \
-                     that key",
+                    "--archive-key-file differs from the key in {}, which is not replaced \
+                     because an existing archive may still need it",
                     kept.display()
                 ))
-                .try_next("a new prefix in --archive, to change the key")
-                .try_next("move the old key's file to a safe place"))
+                .try_next("to change the key, give --archive a new prefix")
+                .try_next("move the old key's file to a safe place, and repeat this command"))
             }
             (given, old) => Ok(given.or(old)),
         }
@@ -121,7 +121,7 @@ impl Archive {
                     "--restore needs the archive's key, and {} is missing",
                     kept.display()
                 ))
-                .try_next("--archive-key-file FILE, with your copy of it")
+                .try_next("--archive-key-file FILE, with your copy of the key")
                 .try_next(
                     "dos-cluster backup restore --data-dir, for an archive that is not encrypted",
                 ));
@@ -152,7 +152,7 @@ impl Archive {
             .find(|(_, it)| it.contains(|c: char| c == '\'' || c.is_control()))
         {
             return Err(Failure::usage(format!(
-                "{name} cannot have an apostrophe or a control character"
+                "the value of {name} must not contain an apostrophe or a control character"
             )));
         }
         let variables: String = variables
@@ -192,8 +192,11 @@ impl Archive {
                 failure.message
             )),
             Ok(None) if purpose == Purpose::Restore => {
-                return Err(Failure::refused(format!("{place} holds no archive"))
-                    .try_next("the bucket and the prefix that the lost servers had as --archive"));
+                return Err(
+                    Failure::refused(format!("{place} holds no archive")).try_next(
+                        "give --archive the same bucket and prefix that the lost servers used",
+                    ),
+                );
             }
             Ok(_) => {}
         }
@@ -251,7 +254,7 @@ impl Archive {
             if !machine.has(path).await? {
                 problems.add(
                     &machine.name,
-                    format!("it lacks {path}, which the archive needs"),
+                    format!("this machine lacks {path}, which the archive needs"),
                 );
             }
         }
@@ -271,7 +274,13 @@ impl Archive {
                 .succeeds(&["sh", "-c", script, &Unit::server().0, SETTINGS])
                 .await?
         {
-            problems.add(&machine.name, format!("its unit or {SETTINGS} names an archive, into which a drill would write; use a new machine"));
+            problems.add(
+                &machine.name,
+                format!(
+                    "this machine's systemd unit or {SETTINGS} names \
+                 an archive, into which a drill would write; use a new machine"
+                ),
+            );
         }
         self.check_paths(machine, problems).await
     }

@@ -34,7 +34,8 @@ pub(super) async fn require_reachable(addresses: &[String]) -> Result<(), Failur
     problems.refuse().map_err(|it| Failure {
         exit: Exit::CannotConnect,
         ..it.try_next(
-            "start the servers, or open that port to this machine: ssh alone is not enough",
+            "start the servers, or open that port in the firewalls: this machine must reach it \
+             directly, and not only through ssh",
         )
     })
 }
@@ -74,7 +75,7 @@ impl Problems {
         address: SocketAddr,
     ) -> Result<bool, Failure> {
         let listens = machine.ask(Request::Listen(address)).await?;
-        let cure = "`ss -ltnp` there shows who has the port";
+        let cure = "run `ss -ltnp` on that machine to see which process uses the port";
         Ok(listens
             .map_err(|why| {
                 self.add(

@@ -91,14 +91,19 @@ pub(crate) async fn init(
         survey(context, targets, &site, archive.as_ref(), purpose).await?;
     for Server { machine, .. } in servers.iter().filter(|it| !it.has_data) {
         if !site.endpoints.is_empty() {
-            problems.add(&machine.name, format!(
-                "it is not a member of the cluster that {} names; add it with `dos-cluster join --ssh`, give another --ca-dir for a new cluster, or --restore if all servers are lost",
-                site.file().display()
-            ));
+            problems.add(
+                &machine.name,
+                format!(
+                    "this machine is not a member of the cluster that {} names. Add it with \
+                     `dos-cluster join --ssh`, or give another --ca-dir to form a new cluster, or \
+                     use --restore if all servers are lost",
+                    site.file().display()
+                ),
+            );
         } else if upgrades {
             problems.add(
                 &machine.name,
-                "it has no server to upgrade; leave --upgrade out",
+                "this machine has no server to upgrade; leave --upgrade out",
             );
         }
     }
@@ -135,8 +140,8 @@ pub(crate) async fn init(
         if !site::endpoints(&status).contains(&server.addresses[0]) {
             return Err(server
                 .machine
-                .failure("the cluster was formed without it")
-                .try_next("dos-cluster join --ssh, for this machine"));
+                .failure("the cluster was formed without this machine")
+                .try_next("dos-cluster join --ssh HOST, to add the machine"));
         }
         await_caught_up(&client, server).await?;
     }
@@ -153,10 +158,11 @@ pub(crate) async fn restore(
     let site = Site::of(context, targets)?;
     if flags.drill && Archive::remembered(&site)?.is_some() {
         return Err(Failure::refused(format!(
-            "{} belongs to a cluster that has an archive",
+            "--drill cannot use the CA directory {}, because it belongs to a cluster that has an \
+             archive",
             site.keyring.dir.display()
         ))
-        .try_next("a new --ca-dir for the drill"));
+        .try_next("give the drill a new --ca-dir"));
     }
     let archive = Archive::find(&site, archive, Purpose::Restore)?;
     let archive = &archive.ok_or_else(|| Failure::usage("--restore needs --archive"))?;
@@ -237,7 +243,9 @@ async fn join_first(
     site.remember(&status)?;
     let mut problems = Problems::default();
     check_addresses(site, &status, &servers[1..], &mut problems);
-    problems.refuse_after("the archive is restored, and the same command continues from here")?;
+    problems.refuse_after(
+        "the archive is restored, so fix the following and repeat the same command to continue",
+    )?;
     admit(&admin, &client, &status, servers).await?;
     let status = client.status().await?;
     site.remember(&status)?;
@@ -252,10 +260,14 @@ async fn check_lost(site: &Site, servers: &[Server], problems: &mut Problems) {
         .filter(|address| !servers.iter().any(|it| it.addresses[0] == **address));
     let answering = others.map(async |it| helper::connect(it, true).await.is_ok().then_some(it));
     for address in join_all(answering).await.into_iter().flatten() {
-        problems.add(address, format!(
-            "this server of {} still answers; stop it, keep its data with `dos-cluster recover`, or practise with --drill and a new --ca-dir",
-            site.file().display()
-        ));
+        problems.add(
+            address,
+            format!(
+                "this server, which {} lists, still answers; either stop it, or keep its data with \
+                 `dos-cluster recover`, or practise with --drill and a new --ca-dir",
+                site.file().display()
+            ),
+        );
     }
 }
 
@@ -304,8 +316,8 @@ fn check_addresses(
             problems.add(
                 &server.machine.name,
                 format!(
-                    "member {node} has its address already; if this machine replaces that member, \
-                     first run: {} && dos-cluster member remove {node}",
+                    "member {node} has this address already; if this machine replaces that \
+                     member, first run: {} && dos-cluster member remove {node}",
                     site.source()
                 ),
             );
@@ -418,12 +430,14 @@ async fn set_up(site: &Site, servers: &[Server]) -> Result<(), Failure> {
         server
             .set_up(&site.keyring, false)
             .await
-            .map_err(|it| it.after("\nthe same command continues from here"))?;
+            .map_err(|it| it.after("\nfix that, and repeat the same command to continue"))?;
         server.machine.say("the server runs");
     }
     let mut problems = Problems::default();
     check_links(servers, |it| &it.addresses, &mut problems).await?;
-    problems.refuse_after("the servers are installed, and the same command continues from here")
+    problems.refuse_after(
+        "the servers are installed, so fix the following and repeat the same command to continue",
+    )
 }
 
 /// Forms the cluster, unless an earlier command has done so or is just finishing that.
@@ -475,7 +489,7 @@ async fn upgrade(site: &Site, client: &Client, servers: &mut [Server]) -> Result
             await_caught_up(client, server).await
         };
         upgraded.await.map_err(|it| {
-            it.after("\nthe upgrade has stopped here, and the same command continues it")
+            it.after("\nthe upgrade has stopped here; repeat the same command to continue it")
         })?;
         server
             .machine

@@ -44,7 +44,7 @@ const LOCK_WITHIN: Duration = Duration::from_secs(40);
 const CONNECT_WITHIN: Duration = Duration::from_secs(4);
 pub(super) const RESOLVE_WITHIN: Duration = Duration::from_secs(15);
 const FILE_BYTES_MAX: u64 = 1 << 20;
-const NO_COPY: &str = "no copy was begun";
+const NO_COPY: &str = "a request over ssh continues a file transfer that was never started";
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum Request {
@@ -124,7 +124,8 @@ impl Step {
                 let Some(owner) = owner else {
                     return replace(file, text.as_bytes()).map(drop).map_err(failed);
                 };
-                let user = nix::unistd::User::from_name(owner)?.context("there is no such user")?;
+                let user = nix::unistd::User::from_name(owner)?
+                    .context("the user who should own the file does not exist")?;
                 replace_secret(file, text.as_bytes()).map_err(failed)?;
                 fs::give_to(file, user.uid.as_raw(), user.gid.as_raw())?;
                 Ok(fs::open(file)?.sync_all()?)
@@ -179,13 +180,14 @@ impl SshHelper {
             if line == b"\n" {
                 continue;
             }
-            let request = serde_json::from_slice(&line).context("a request is incomplete")?;
+            let request = serde_json::from_slice(&line)
+                .context("a request that came over ssh is incomplete")?;
             let data = match request {
                 Request::Content(bytes @ 1..) => {
                     let end = |has, more: &[u8]| Some(bytes - has).filter(|it| *it <= more.len());
                     receive(&mut input, end)
                         .await?
-                        .context("a request is incomplete")?
+                        .context("a request that came over ssh is incomplete")?
                 }
                 _ => Vec::new(),
             };
@@ -210,8 +212,8 @@ async fn receive(
     loop {
         let more = time::timeout(SILENCE_MAX, input.fill_buf()).await;
         let more = more
-            .context("the command with --ssh has sent nothing for too long")?
-            .context("cannot read a request")?;
+            .context("timed out waiting for the next request over ssh")?
+            .context("cannot read a request that came over ssh")?;
         if more.is_empty() {
             return Ok(None);
         }
@@ -237,7 +239,8 @@ async fn lock() -> anyhow::Result<fs::File> {
     while !fs::lock_exclusive(&file)? {
         if time::Instant::now() >= deadline {
             bail!(
-                "another command with --ssh is running there (pid {}), or the machine is named twice",
+                "another command with --ssh is running on this machine (pid {}), or --ssh names \
+                 the machine twice",
                 read(LOCK)?.trim()
             );
         }
@@ -297,7 +300,9 @@ pub(super) fn read(path: impl AsRef<Path>) -> io::Result<String> {
 }
 
 pub(super) async fn run(words: &[String]) -> anyhow::Result<String> {
-    let (name, arguments) = words.split_first().context("the command is empty")?;
+    let (name, arguments) = words
+        .split_first()
+        .context("the request over ssh names no command to run")?;
     let mut command = Command::new(name);
     command
         .args(arguments)
@@ -335,12 +340,15 @@ pub(super) async fn connect(address: &str, is_own: bool) -> anyhow::Result<()> {
         .ok()
         .and_then(|it| Some(it.first()?.ip()));
     let Some(ip) = found else {
-        bail!("the name {name} is unknown there; add it to DNS or /etc/hosts, or use IP addresses");
+        bail!(
+            "the name {name} is unknown to this machine; add it to DNS or /etc/hosts, or use \
+             IP addresses"
+        );
     };
     if ip.is_loopback() && !is_own {
         bail!(
-            "{name} means {ip} there, a loopback address; use a name that leads to the other \
-             machine"
+            "{name} resolves to {ip}, a loopback address; use a name that resolves to the other \
+             machine's address"
         );
     }
     match time::timeout(CONNECT_WITHIN, net::connect(address)).await {

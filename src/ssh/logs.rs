@@ -272,7 +272,7 @@ pub(crate) async fn logs(
             Exit::CannotConnect,
             format!("no host of worker {worker} answers"),
         )
-        .try_next("--ssh USER@HOST,USER@HOST"));
+        .try_next("--ssh USER@HOST,USER@HOST, to name the worker's hosts"));
     }
     if selection.follows {
         try_join_all(journals.iter_mut().map(|it| it.follow(context, &show))).await?;

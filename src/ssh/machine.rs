@@ -55,8 +55,8 @@ pub(super) async fn connect_all(
     destinations: &[String],
     problems: &mut Problems,
 ) -> Result<Vec<Machine>, Failure> {
-    let program =
-        program::for_upload().context("cannot read the executable of dos-cluster to copy it")?;
+    let program = program::for_upload()
+        .context("cannot read the dos-cluster executable, which must be copied to the machines")?;
     let (script, mut machines) = (script(&program), Vec::<Machine>::new());
     for destination in destinations {
         context.output.talk(&format!("checking {destination}"));
@@ -66,7 +66,7 @@ pub(super) async fn connect_all(
                 .args(ssh_arguments(destination))
                 .arg("sh");
             if machines.iter().any(|it| it.name == name) {
-                bail!("{name} is named twice");
+                bail!("{name} is named twice in --ssh");
             }
             let mut link = Link::open(ssh).context("cannot start ssh")?;
             if let Err(error) = link.start_helper(&name, &script, &program).await {
@@ -251,7 +251,7 @@ impl Machine {
                     link.explain(&error).await
                 );
                 Err(Failure::new(Exit::CannotConnect, message)
-                    .try_next("the same command, which continues"))
+                    .try_next("the same command, which continues where this one stopped"))
             }
         }
     }

@@ -81,7 +81,7 @@ impl Route {
         if names.is_empty() {
             return Err(
                 Failure::refused(format!("no host of worker {worker} is known"))
-                    .try_next("--ssh HOST,HOST"),
+                    .try_next("--ssh HOST,HOST, to name the worker's hosts"),
             );
         }
         names
@@ -203,8 +203,11 @@ pub(crate) fn deployed_dir(worker: &WorkerRef) -> Result<PathBuf, Failure> {
     let path = Service::of(worker.clone()).unit.path();
     let text = helper::read(&path).map_err(|error| cannot("read", path.as_ref(), &error))?;
     let dir = unit::values(&text, "--dir").pop().ok_or_else(|| {
-        Failure::refused(format!("`deploy` has not put worker {worker} on that host"))
-            .try_next("dos-cluster exec --dir DIR, on the primary")
+        Failure::refused(format!(
+            "worker {worker} was not installed on that host by `deploy`, so \
+             its directory is unknown"
+        ))
+        .try_next("dos-cluster exec --dir DIR, on the primary")
     })?;
     Ok(dir.into())
 }

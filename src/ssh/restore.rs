@@ -172,8 +172,8 @@ impl Restore<'_> {
             let why = match role {
                 Role::First | Role::Ready => continue,
                 Role::OtherRestore => format!(
-                    "it has another restore, which was started with {}; repeat that restore, or \
-                     stop the units dos-cluster* and empty {DATA} on all servers",
+                    "this machine has another restore, which was started with {}; repeat that \
+                     restore, or stop the units dos-cluster* and empty {DATA} on all servers",
                     facts[place].request
                 ),
                 Role::OtherData => format!(
@@ -255,7 +255,7 @@ impl Restore<'_> {
             None => {
                 let output = Unit(UNIT.into()).last_output(machine).await;
                 Failure::error(format!(
-                    "the restore has ended without a result; see {STDERR} there{output}"
+                    "the restore has ended without a result; see {STDERR} on that machine{output}"
                 ))
                 .try_next("the same command, which starts the restore again")
             }

@@ -72,8 +72,8 @@ impl Server {
             problems.add(
                 &machine.name,
                 format!(
-                    "{place} belongs to another cluster than that of {ca}; give that cluster's \
-                     --ca-dir, or choose another machine"
+                    "{place} belongs to another cluster, and not to the one whose CA is in {ca}; \
+                     give the other cluster's --ca-dir, or choose another machine"
                 ),
             );
         }

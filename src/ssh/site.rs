@@ -87,10 +87,13 @@ impl Site {
             // The default directory may well be that of another cluster.
             (None, Some(identity)) => Keyring::beside(identity).ok_or_else(|| {
                 Failure::usage(format!(
-                    "there is no CA beside the identity {}",
+                    "this command needs the cluster's CA key, but there is no CA key in the \
+                     directory of the identity file {}",
                     identity.display()
                 ))
-                .try_next(format!("--ca-dir DIR, or unset {IDENTITY_VARIABLE}"))
+                .try_next(format!(
+                    "--ca-dir DIR, with the CA's directory, or unset {IDENTITY_VARIABLE}"
+                ))
             })?,
             (None, None) => {
                 let given = std::env::var_os("XDG_CONFIG_HOME")
@@ -177,7 +180,7 @@ impl Site {
         };
         if !self.keyring.exists() || *endpoints == [DEFAULT_ENDPOINT] {
             return Err(Failure::usage(format!(
-                "no cluster is known in {}",
+                "no cluster is configured in {}",
                 self.keyring.dir.display()
             ))
             .try_next("dos-cluster init --ssh HOST,HOST,HOST")

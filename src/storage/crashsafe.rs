@@ -19,7 +19,7 @@ pub fn replace(path: &Path, bytes: &[u8]) -> Result<(), StorageError> {
 
 /// Reads `path`; `None` if there is no such file.
 pub fn read(path: &Path) -> Result<Option<Vec<u8>>, StorageError> {
-    if !fs::exists(path).map_err(StorageError::io("look at", path))? {
+    if !fs::exists(path).map_err(StorageError::io("check for the existence of", path))? {
         return Ok(None);
     }
     fs::read(path)

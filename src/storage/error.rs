@@ -26,10 +26,10 @@ pub enum StorageError {
     },
     /// Bytes that had been synced are missing or changed. They are never repaired by guessing.
     #[error(
-        "{} is corrupt at byte {offset}: {what}; a node whose synced data changed must not vote: \
+        "{} is corrupt at byte {offset}: {what}. With corrupt data, this node must not vote: \
          remove it with `dos-cluster member remove`, then run `dos-cluster join` with an empty \
-         data directory; if no majority is intact, `dos-cluster recover` makes a new cluster of \
-         what can be read",
+         data directory. If no majority of the servers is intact, `dos-cluster recover` makes a \
+         new cluster from the data that is still readable",
         path.display()
     )]
     Damaged {
@@ -54,7 +54,8 @@ pub enum StorageError {
     },
     /// Bytes of a journal are missing or changed on this node. They are never served.
     #[error(
-        "journal {journal} is corrupt at offset {at} in {}: {why}; other members serve it, and this node refills it from them",
+        "journal {journal} is corrupt at offset {at} in {}: {why}; other members serve the \
+         journal, and this node repairs its copy from theirs",
         path.display()
     )]
     JournalDamaged {
@@ -74,7 +75,7 @@ pub enum StorageError {
         reason: Arc<str>,
     },
     /// The log was closed by its owner.
-    #[error("the log is closed: the node is stopping; ask another node")]
+    #[error("this node is stopping, and has closed its Raft log; ask another node")]
     Closed,
     /// Another process is using this directory.
     #[error(
@@ -89,8 +90,8 @@ pub enum StorageError {
     },
     /// Written by a newer version of this program.
     #[error(
-        "{} has format version {found}, this program reads up to {supported}; start the node with \
-         a newer dos-cluster",
+        "{} has format version {found}, but this program only reads up to {supported}; start the \
+         node with a newer dos-cluster",
         path.display()
     )]
     ForeignFormat {
@@ -103,9 +104,9 @@ pub enum StorageError {
     },
     /// `IDENTITY` exists, but the log is gone.
     #[error(
-        "the Raft log of node n{node_id} of cluster {cluster_id:032x} in {} is gone: a node that \
-         lost its log must not vote under its old identity; remove it with `dos-cluster member \
-         remove n{node_id}`, then run `dos-cluster join` with an empty data directory",
+        "the Raft log of node n{node_id} of cluster {cluster_id:032x} in {} is gone. A node that \
+         lost its log must not vote under its old identity: remove the node with `dos-cluster \
+         member remove n{node_id}`, then run `dos-cluster join` with an empty data directory",
         path.display()
     )]
     LogGone {
@@ -138,7 +139,8 @@ pub enum StorageError {
     },
     /// A `recover` of this directory was interrupted: it belongs to no cluster yet.
     #[error(
-        "the recovery of {0} was interrupted, so no node can start from it; finish it with `dos-cluster recover --data-dir {0}`",
+        "the recovery of {0} was interrupted, so no node can start from that directory; finish \
+         the recovery with `dos-cluster recover --data-dir {0}`",
         path.display()
     )]
     RecoveryUnfinished {
@@ -147,7 +149,8 @@ pub enum StorageError {
     },
     /// The log does not hold all the entries asked for.
     #[error(
-        "log entries {from}..{until} are not all there: the log holds {held_from}..{held_until}; a snapshot is needed"
+        "entries {from}..{until} were requested, but the Raft log holds only \
+         {held_from}..{held_until}; a snapshot is needed"
     )]
     NotHeld {
         /// First index asked for.
@@ -172,7 +175,8 @@ pub enum StorageError {
     },
     /// The entry is longer than the log allows.
     #[error(
-        "log entry {index} has {bytes} bytes, but at most {bytes_max} fit; send it in smaller pieces"
+        "log entry {index} has {bytes} bytes, but the limit is {bytes_max}; send the data in \
+         smaller requests"
     )]
     EntryTooLarge {
         /// Its index.
@@ -184,7 +188,8 @@ pub enum StorageError {
     },
     /// Too many requests are queued.
     #[error(
-        "the log writer is {queued_max} requests behind; the disk is too slow for the current load"
+        "{queued_max} writes to the Raft log are waiting, and no more can be queued; the disk is \
+         too slow for the current load"
     )]
     QueueFull {
         /// The bound of the queue.

@@ -17,7 +17,7 @@ def play() -> None:
     servers = boot("n1", "n2", "n3", "n4")
     sh(INIT)
     init = f"{INIT} --archive '/mnt/the 100%'"
-    expect(init, 4, "it lacks /mnt/the 100%", "add --upgrade")
+    expect(init, 4, "this machine lacks /mnt/the 100%", "add --upgrade")
     sh("mkdir -m 777 'share/the 100%'")
     expect(f"{init} --upgrade", 0, "keep a copy")
     pids = [it.pid() for it in servers[:3]]

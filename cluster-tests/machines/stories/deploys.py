@@ -22,7 +22,7 @@ def play() -> None:
     n4.sh("! id shop")
 
     say("the first deploy imports, and fails")
-    expect(deploy("--import -- false", THREE), 1, "taken away again")
+    expect(deploy("--import -- false", THREE), 1, "units were removed again")
     assert n2.sh("ls /etc/dos-cluster/workers") == ""
     expect(deploy("--import --address 'http={host}:80' -o json -- /opt/shop/app", THREE), 0, '"state": "serving"')
     assert n4.sh("id -u shop") == "1234\n" and holder().sh("dos-cluster exec --dir /srv/shop -- cat old") == "kept\n"
@@ -109,7 +109,7 @@ def refusals(n1: Machine, n2: Machine) -> None:
 def bad_lines(hosts: list[Machine]) -> None:
     good = hosts[0].sh(f"systemctl cat {UNIT}")
     standby = next(it for it in hosts if it is not holder())
-    expect(deploy(hosts=f"root@{standby.name}"), 4, "it holds shop/web")
+    expect(deploy(hosts=f"root@{standby.name}"), 4, "is the primary of shop/web")
     standby.sh(f"echo '# mine' >>/etc/systemd/system/{UNIT}.service")
     expect(deploy(hosts=THREE), 4, "was edited")
     standby.sh(f"sed -i '$d' /etc/systemd/system/{UNIT}.service")

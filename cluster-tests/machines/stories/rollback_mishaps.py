@@ -84,7 +84,7 @@ def overtaken(orders: set[str]) -> set[str]:
     expect(ROLLBACK.replace(",root@n2", ""), 0)
     added = order(2)
     slow.signal_ssh("CONT")
-    assert "changed meanwhile" in slow.end(4)
+    assert "history has changed" in slow.end(4)
     check(1, orders | added)
     return added
 

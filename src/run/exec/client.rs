@@ -65,9 +65,9 @@ pub(crate) async fn execute(
             Ok(started) => started,
             Err(not_started) => return Ok(not_started),
         },
-        Err(_) if may_be_stopped => return Ok(Executed::Refused("this host has not got the lease \
-            and the files in time; run `dos-cluster worker stop` first, or raise --timeout. \
-            --stopped also needs release 0.5.0 or later on all servers".into())),
+        Err(_) if may_be_stopped => return Ok(Executed::Refused("this host did not get the \
+            worker's lease and files in time; run `dos-cluster worker stop` first, or raise \
+            --timeout. --stopped also needs release 0.5.0 or later on all servers".into())),
         Err(_) => return Ok(Executed::Refused("this host's `run` does not answer, or has not started its program yet; raise --timeout to wait for it".into())),
     };
     let status = loop {
@@ -137,8 +137,8 @@ async fn ask(
         let peer = run.peer_cred()?;
         if ![0, owner].contains(&peer.uid()) {
             return refused(&format!(
-                "the socket for reaching `run` is held by a process of user {}, who is neither \
-                 root nor the user of that `run`",
+                "the process that listens on the socket of `run` is not trusted: it belongs to \
+                 user {}, who is neither root nor the user of that `run`",
                 peer.uid()
             ));
         }

@@ -63,9 +63,11 @@ impl<'a> Family<'a> {
         let kept = match &mut self.frozen {
             Some(frozen) => frozen.check(),
             None if self.exited.is_some() => Err("its main process has exited".into()),
-            None if processes::is_stopped(self.main) => {
-                Err("somebody else has stopped it with a signal, and could resume it".into())
-            }
+            None if processes::is_stopped(self.main) => Err(
+                "another process has stopped the program with a signal, and could resume it \
+                     at any time"
+                    .into(),
+            ),
             None => Frozen::freeze().map(|frozen| self.frozen = Some(frozen)),
         };
         kept.inspect_err(|why| {

@@ -68,7 +68,8 @@ impl Frozen {
         for process in descendants(&[]) {
             if processes::is_hidden(process) {
                 return Err(format!(
-                    "/proc hides pid {process} (hidepid, or ProtectProc in the unit), so it cannot be frozen"
+                    "/proc hides pid {process} (hidepid, or ProtectProc in the unit), so that \
+                     process cannot be frozen"
                 ));
             }
             for thread in processes::threads(process) {
@@ -89,7 +90,10 @@ impl Frozen {
             Activity::Ended | Activity::Halted => return Ok(true),
             Activity::Stopping => return Ok(false),
             Activity::Running if self.is_complete && !is_new => {
-                return Err(format!("somebody else has continued {}", name(process)));
+                return Err(format!(
+                    "the program was frozen, but another process has resumed {}",
+                    name(process)
+                ));
             }
             Activity::Running | Activity::Traced if !self.stopped.contains(&process) => {
                 self.stopped.push(process);

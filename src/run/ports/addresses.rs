@@ -134,9 +134,10 @@ pub(super) fn of_holder(
         .chain(addresses)
         .filter(|it| it.ends_with(&format!(":{port}")));
     match same.min_by_key(|it| it.starts_with(':')).or(in_order) {
-        Some(address) if address.starts_with(':') => {
-            Err("the primary has no address for this port; see its log")
-        }
+        Some(address) if address.starts_with(':') => Err(
+            "the primary has no address to which this port can be forwarded; see the \
+                 primary's log",
+        ),
         Some(address) => Ok(address),
         None => Err("the primary does not publish this port"),
     }

@@ -295,7 +295,10 @@ impl Port {
         match time::timeout(CHALLENGE_WITHIN, key.pass_on(&mut stream, &header)).await {
             Ok(Ok(())) => Ok(stream),
             Ok(Err(error)) => Err(format!("{address}: {error}")),
-            Err(_) => Err(format!("{address}: the primary's program does not serve")),
+            Err(_) => Err(format!(
+                "{address}: the primary did not accept the forwarded \
+                 connection in time; its program may not be ready"
+            )),
         }
     }
 
@@ -309,8 +312,8 @@ impl Port {
             let resolved = net::resolve(address, CONNECT_WITHIN).await?;
             if resolved.iter().any(is_here) {
                 return Err(io::Error::other(
-                    "that is this host's own address; if another host has the lease, start its \
-                     `run` with --advertise",
+                    "cannot forward to this address, because it is this host's own; if another \
+                     host is the primary, start `run` there with --advertise",
                 ));
             }
             let stream = time::timeout(

@@ -143,7 +143,13 @@ pub(super) fn source_for(port: &Publish) -> Result<Option<IpAddr>, String> {
     }
     let family = if port.local.is_ipv4() { "IPv4" } else { "IPv6" };
     let source = addresses::outer(port.local.ip(), None);
-    source.map(Some).ok_or_else(|| format!("from=host needs an {family} address other than loopback to reach {}, and this host has none", port.local))
+    source.map(Some).ok_or_else(|| {
+        format!(
+            "from=host needs an {family} address other than \
+         loopback as the source of connections to {}, but this host has none",
+            port.local
+        )
+    })
 }
 
 /// Whether a client with this address is the program itself, or its check.

@@ -81,7 +81,8 @@ impl Key {
         let first = holder.read(&mut answer[..MAGIC.len()]).await?;
         if !MAGIC.starts_with(&answer[..first]) {
             return Err(io::Error::other(
-                "the process at that address has not recognised this standby",
+                "the process at this address did not answer as the primary's `run` would, so \
+                 this standby cannot forward to it",
             ));
         }
         holder.read_exact(&mut answer[first..]).await?;

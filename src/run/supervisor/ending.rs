@@ -82,7 +82,8 @@ impl Supervisor<'_> {
             }
         }
         self.outage_since = Some(began);
-        let kept = "this directory keeps the changes, and the next run there sends them";
+        let kept =
+            "this directory keeps the changes, and the next `run` in it sends them to the cluster";
         Err(ClientError::Timeout {
             what: format!(
                 "make the last changes of worker {} durable",

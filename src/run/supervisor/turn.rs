@@ -239,7 +239,8 @@ impl Supervisor<'_> {
                             `worker bookmark --rm`";
                         return Err(host
                             .refuse(format!(
-                                "this deploy's bookmark cannot be made: {error}; {cure}"
+                                "the bookmark for rolling this deploy back cannot be made: \
+                                 {error}; {cure}"
                             ))
                             .into());
                     }
@@ -299,7 +300,7 @@ impl Supervisor<'_> {
 
         // Until the kernel has asked for its attributes, it takes root for the top directory's owner.
         fs::metadata(&self.directory.path)
-            .map_err(|e| ClientError::local("look at", &run.dir, e))?;
+            .map_err(|e| ClientError::local("read the attributes of", &run.dir, e))?;
         Ok(Serving {
             live,
             gate,
@@ -406,7 +407,12 @@ impl Supervisor<'_> {
             return Err(failure.into());
         }
         if let Some(error) = serving.live.disagreement() {
-            return Err(ClientError::local("undo a change in", &self.run.dir, error).into());
+            return Err(ClientError::local(
+                "undo a failed file operation in",
+                &self.run.dir,
+                error,
+            )
+            .into());
         }
         if serving.is_unmounted.load(Ordering::Relaxed)
             || !self.mounted.as_ref().is_some_and(Mounted::is_in_place)

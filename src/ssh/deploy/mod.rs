@@ -353,7 +353,8 @@ impl Deployment<'_> {
         if stat.lease.is_none() && stat.journals > 0 {
             problems.add(
                 &worker.to_string(),
-                "it is not a worker of `dos-cluster run`; choose another name",
+                "this worker exists, but is not a worker of `dos-cluster run`; choose another \
+                 name",
             );
         }
         if line.imports && stat.bytes == 0 && hosts.iter().filter(|it| it.has_files).count() != 1 {
@@ -369,15 +370,16 @@ impl Deployment<'_> {
             problems.add(
                 &other.host,
                 format!(
-                    "it holds {worker}; name that host in --ssh too, or stop its `run`. If it was \
-                     lost a moment ago, repeat this command once its lease has run out"
+                    "this host is the primary of {worker}; name it in --ssh too, or stop its \
+                     `run`. If the host was lost a moment ago, repeat this command once its \
+                     lease has run out"
                 ),
             );
         }
         for other in lease.standbys.iter().filter(|it| !is_named(it)) {
             self.context.output.warn(&format!(
-                "warning: {} stands by too, and does not take over once it has missed this deploy; \
-                 name it in --ssh, or remove it with --remove",
+                "warning: {} stands by too, but is not in this deploy, so it will no longer take \
+                 over; name it in --ssh, or remove it with --remove",
                 other.host
             ));
         }
@@ -549,7 +551,7 @@ impl Deployment<'_> {
         let (text, deploy) = self.service.text(line, setting, serial, before.current());
         self.prepare(&mut hosts, before, &text)
             .await
-            .map_err(|it| it.after("the program goes on as it was"))?;
+            .map_err(|it| it.after("the running program was not changed"))?;
 
         let wait = self.release.wait.or(line.starts_within).unwrap_or(WAIT);
         let mut rollout = Rollout::new(
@@ -616,7 +618,7 @@ impl Deployment<'_> {
             _ => failure,
         };
         let outcome = match undone {
-            Ok(()) if is_new => "the units were taken away again".into(),
+            Ok(()) if is_new => "the new systemd units were removed again".into(),
             Ok(()) => "all hosts have what they had before".into(),
             Err(failure) => format!(
                 "putting the old version back has failed too: {}",

@@ -108,8 +108,11 @@ impl Rollback {
         let plan = history.record.plan_rollback(to, lease.serving_digest());
         let plan = plan.map_err(|why| refusal(&worker, why).try_next(SEE_HISTORY))?;
         if !client.records_deploys(&worker).await? {
-            return Err(refusal(&worker, "that needs release 0.6.0 on all servers")
-                .try_next("dos-cluster init --ssh HOST,HOST,HOST --upgrade"));
+            return Err(refusal(
+                &worker,
+                "a rollback needs release 0.6.0 or later on all servers",
+            )
+            .try_next("dos-cluster init --ssh HOST,HOST,HOST --upgrade"));
         }
 
         let target = plan.target();
@@ -123,7 +126,7 @@ impl Rollback {
             .map(String::from)
             .ok_or_else(|| {
                 let why = format!(
-                    "these hosts no longer have the version of entry {}",
+                    "these hosts no longer have the version of entry {} in the deploy history",
                     target.number
                 );
                 refusal(&worker, why).try_next(SEE_HISTORY)
@@ -181,13 +184,18 @@ impl Rollback {
             Some(other) if other.id == self.rewind => return Ok(()),
             Some(other) => {
                 let why = format!("a rewind by {} is under way", other.by);
-                return Err(refusal(worker, why).try_next("the same command, once that has ended"));
+                return Err(
+                    refusal(worker, why).try_next("the same command, once that rewind has ended")
+                );
             }
             None => {}
         }
 
         if timeline.bookmarks.iter().filter(|it| it.is_undo).count() >= UNDOS_MAX {
-            let why = format!("it has {UNDOS_MAX} bookmarks that undo rewinds");
+            let why = format!(
+                "a rollback adds a bookmark for undoing it, but the worker already \
+                 has the maximum of {UNDOS_MAX} bookmarks that undo rewinds"
+            );
             return Err(refusal(worker, why).try_next("remove one with `worker bookmark --rm`"));
         }
         let when = When::Bookmark(name.clone());
@@ -219,8 +227,11 @@ impl Rollback {
         };
         match outline(&now) == outline(then) {
             true => Ok(()),
-            false => Err(refusal(worker, "its history has changed meanwhile")
-                .try_next("the same command, which makes a new plan")),
+            false => Err(refusal(
+                worker,
+                "its deploy history has changed since this rollback was planned",
+            )
+            .try_next("the same command, which makes a new plan")),
         }
     }
 
@@ -258,8 +269,8 @@ impl Rollback {
             return Err(unfinished(failure)
                 .before("the previous version and its files are back, but")
                 .try_next(
-                    "first --history, to find the entry that this rollback has replaced; then \
-                     --rollback --to that entry, which brings the discarded writes back",
+                    "to undo this rollback and get the discarded writes back, first find the \
+                     replaced entry with --history, then use --rollback --to ENTRY",
                 ));
         }
         if !matches!(self.plan, RollbackPlan::UpdateHosts(_)) {
@@ -382,7 +393,10 @@ fn choose_hosts(
         && (restarts_all || deploys.of(holder.id).digest != target.digest())
         && !hosts.iter().any(|it| it.may_be(&holder.host))
     {
-        let why = format!("{} runs the program", holder.host);
+        let why = format!(
+            "{} runs the program, but is not named in --ssh",
+            holder.host
+        );
         return Err(refusal(worker, why)
             .try_next("name that host in --ssh too, or first run `dos-cluster worker stop`"));
     }
@@ -412,7 +426,12 @@ async fn check_hosts(hosts: &[Host], unit: &str) -> Result<(), Failure> {
     let mut problems = Problems::default();
     for host in hosts {
         if host.unit.is_none() || !host.can_run(unit).await? {
-            problems.add(&host.machine.name, "it lacks the earlier version; leave it out of --ssh, and deploy that version to it afterwards. If it runs the program, first use `dos-cluster worker stop`");
+            problems.add(
+                &host.machine.name,
+                "this host lacks the earlier version; leave it out \
+                 of --ssh, and deploy that version to it afterwards. If the host runs the \
+                 program, first use `dos-cluster worker stop`",
+            );
         }
     }
     problems.refuse()

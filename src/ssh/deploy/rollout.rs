@@ -339,7 +339,7 @@ impl<'a> Rollout<'a> {
                     return Err(self.hosts[self.suspect]
                         .machine
                         .failure(format!("the program does not serve after {wait}"))
-                        .try_next("a longer --wait, if it is only slow to start"));
+                        .try_next("a longer --wait, if the program is only slow to start"));
                 }
             }
         }
@@ -381,7 +381,8 @@ fn check_offer(lease: &pb::Lease) -> Result<(), Failure> {
     };
     match lease.standbys.iter().find(blocks) {
         Some(other) => Err(Failure::error(format!(
-            "{} has newer files than the cluster, but has missed a deploy",
+            "{} has newer files than the cluster, but has missed a deploy and cannot take over; \
+             the other hosts are waiting for it",
             other.host
         ))
         .try_next("name that host in --ssh too")),

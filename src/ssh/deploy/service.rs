@@ -57,7 +57,9 @@ pub(crate) fn parse_stamp(text: &str) -> Result<pb::Deploy, String> {
             digest: u64::from_str_radix(digest, 16).ok()?,
         })
     });
-    parsed.ok_or_else(|| "expected SERIAL-DIGEST".into())
+    parsed.ok_or_else(|| {
+        "expected SERIAL-DIGEST: a decimal number, `-` and a hexadecimal number".into()
+    })
 }
 
 /// The deploy that has written a unit. That of 0.3.0 has zeros.

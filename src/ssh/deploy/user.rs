@@ -83,8 +83,8 @@ pub(super) async fn plan(
             problems.add(
                 &machine.name,
                 format!(
-                    "uid {uid} is {other} on this host, but {user} on {like}; change one user's \
-                     uid with `usermod --uid`, or choose a new --user"
+                    "uid {uid} belongs to the user {other} on this host, but to {user} on \
+                     {like}; change one user's uid with `usermod --uid`, or choose a new --user"
                 ),
             );
         } else {
@@ -166,6 +166,7 @@ async fn free_uid(hosts: &[Host], user: &str) -> Result<u32, Failure> {
         }
     }
     Err(Failure::refused(format!(
-        "no uid is free on all hosts; create the user {user} yourself"
+        "cannot find a uid that is free on all hosts; create the user {user} yourself, with the \
+         same uid on each host"
     )))
 }

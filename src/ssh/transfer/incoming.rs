@@ -65,7 +65,7 @@ impl Incoming {
                 .lacking
                 .front()
                 .zip(self.staging.as_ref())
-                .context("more data was sent than the files to be copied contain")?;
+                .context("received more data than the total size of the files being copied")?;
             let entry = &self.entries[*place];
             let rest = usize::try_from(entry.bytes() - self.written).unwrap_or(usize::MAX);
             let own;

@@ -58,7 +58,8 @@ impl Kind {
         }
         if !found.is_file() {
             return Err(io::Error::other(
-                "it is not a file, folder or link; move it away",
+                "it is not a regular file, folder or symbolic link; move it out of the --copy \
+                 folder",
             ));
         }
         let mut file = fs::open(path)?;
@@ -128,7 +129,7 @@ impl Application {
                     "{} contains a cluster's CA, whose key must not be copied to the hosts",
                     path.display()
                 ))
-                .try_next("move it out of the folder of --copy"));
+                .try_next("move the CA out of the --copy folder"));
             }
             for name in names
                 .into_iter()

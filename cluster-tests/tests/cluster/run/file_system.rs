@@ -80,7 +80,7 @@ async fn without_a_majority_every_sync_waits_and_nothing_is_lost() {
     cluster.kill9_all();
     run.go_on();
     run.says("refused").await;
-    run.exits_with(8, "the next run there sends them").await;
+    run.exits_with(8, "the next `run` in it sends them").await;
     // The copy was synced, so it would outlast a reboot.
     a.sh("! grep in-use /srv/shop/.dos/store/.dos-worker").await;
     cluster.start_all();

@@ -110,7 +110,7 @@ async fn a_frozen_program_is_killed_when_waiting_is_unsafe_or_of_no_use() {
         ("--freeze-for 0", "", ended),
         ("--kill-command true", "", ended),
         ("--freeze-for 1s", "true", ended),
-        ("", "kill -CONT $child", "somebody else has continued"),
+        ("", "kill -CONT $child", "another process has resumed"),
         ("", "kill -TERM $run", ended),
         ("", "kill -KILL $run", FROZEN),
         ("", "kill -STOP $(pgrep -P $run -f pipe=)", ended),

@@ -102,7 +102,9 @@ async fn a_directory_of_run_is_replaced_only_if_that_costs_nothing() {
     phase("--force is not advised over the only copy of a change");
     cluster.kill9_all();
     holder.go_on();
-    holder.exits_with(8, "the next run there sends them").await;
+    holder
+        .exits_with(8, "the next `run` in it sends them")
+        .await;
     cluster.start_all();
     cluster.ready().await;
     a.fails(&format!("{RESTORE} /srv/shop"), 1, &["the cluster lacks"])
