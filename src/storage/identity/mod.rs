@@ -97,7 +97,8 @@ impl Identity {
 
     fn decode(path: &Path, bytes: &[u8]) -> Result<Self, StorageError> {
         let damaged = |what: &str| StorageError::damaged(path, 0, what);
-        let text = std::str::from_utf8(bytes).map_err(|_| damaged("it is not text"))?;
+        let text =
+            std::str::from_utf8(bytes).map_err(|_| damaged("the file is not valid UTF-8 text"))?;
         let fields: BTreeMap<&str, &str> = text
             .lines()
             .filter_map(|line| line.split_once(" = "))
@@ -115,15 +116,15 @@ impl Identity {
                 });
             }
             Some(1..) => {}
-            Some(0) | None => return Err(damaged("it has no valid format_version")),
+            Some(0) | None => return Err(damaged("the file has no valid format_version")),
         }
         let (body, checksum) = text
             .rsplit_once(CHECKSUM_KEY)
-            .ok_or_else(|| damaged("it has no checksum"))?;
+            .ok_or_else(|| damaged("the file has no checksum"))?;
         let checksum = u32::from_str_radix(checksum.trim_end(), 16)
-            .map_err(|_| damaged("its checksum is not a number"))?;
+            .map_err(|_| damaged("the file's checksum is not a hexadecimal number"))?;
         if crc32c::crc32c(body.as_bytes()) != checksum {
-            return Err(damaged("its checksum does not match"));
+            return Err(damaged("the file's checksum does not match its content"));
         }
         let number = |key: &str| fields.get(key).and_then(|value| value.parse().ok());
         let cluster = |key: &str| {
@@ -137,10 +138,10 @@ impl Identity {
         Ok(Self {
             recovery,
             cluster_id: cluster("cluster_id")
-                .ok_or_else(|| damaged("it has no valid cluster_id"))?,
-            node_id: number("node_id").ok_or_else(|| damaged("it has no valid node_id"))?,
+                .ok_or_else(|| damaged("the file has no valid cluster_id"))?,
+            node_id: number("node_id").ok_or_else(|| damaged("the file has no valid node_id"))?,
             incarnation: number("incarnation")
-                .ok_or_else(|| damaged("it has no valid incarnation"))?,
+                .ok_or_else(|| damaged("the file has no valid `incarnation` field"))?,
         })
     }
 }
@@ -183,7 +184,7 @@ impl DataDir {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
                 tracing::info!(path = %path.display(), "the data directory belongs to another user; its mode is left as it is");
             }
-            set => set.map_err(StorageError::io("set the mode of", path))?,
+            set => set.map_err(StorageError::io("set the permissions of", path))?,
         }
         parts::sync_names(path)?;
 
@@ -247,7 +248,8 @@ impl DataDir {
             return Err(StorageError::IdentityRefused {
                 path: self.path.clone(),
                 why: format!(
-                    "it belongs to node n{} of cluster {:032x} already; use an empty data directory",
+                    "the directory already belongs to node n{} of cluster {:032x}; use an \
+                     empty data directory",
                     old.node_id, old.cluster_id
                 ),
             });
@@ -376,7 +378,7 @@ fn check_unused(path: &Path) -> Result<(), StorageError> {
 /// Whether a directory belongs to a node. Unlike [`DataDir::open`] this creates nothing.
 pub fn is_there(dir: &Path) -> Result<bool, StorageError> {
     let path = dir.join(IDENTITY_FILE);
-    fs::exists(&path).map_err(StorageError::io("look at", &path))
+    fs::exists(&path).map_err(StorageError::io("inspect", &path))
 }
 
 /// Makes a directory, whose log and state are complete, that of a node. Durable on return.

@@ -49,7 +49,7 @@ pub(crate) fn snapshots_dir(data_dir: &Path) -> PathBuf {
 }
 
 pub(super) fn exists(path: &Path) -> Result<bool, StorageError> {
-    fs::exists(path).map_err(StorageError::io("look at", path))
+    fs::exists(path).map_err(StorageError::io("inspect", path))
 }
 
 /// The names in a directory, without what belongs to its disk or was set aside; none if it does not exist.

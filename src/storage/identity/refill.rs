@@ -45,7 +45,7 @@ impl DataDir {
             return Err(StorageError::damaged(
                 &path,
                 0,
-                "it does not contain a valid Raft vote",
+                "the file does not contain a valid Raft vote",
             ));
         };
         let old = match words.get(2) {

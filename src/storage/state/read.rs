@@ -74,7 +74,7 @@ impl<'a> RangeReader<'a> {
         let end = at.advance(data.len());
         let Some(end) = end.filter(|end| fits && *end > self.next) else {
             return Err(self.damaged(format!(
-                "the chunk stored at offset {at}, of {} bytes, does not fit there",
+                "the {} bytes stored for offset {at} do not line up with the journal's other data",
                 data.len()
             )));
         };
@@ -93,7 +93,7 @@ impl<'a> RangeReader<'a> {
     /// Returns the chunks, if none is missing.
     pub(super) fn finish(self) -> Result<Vec<Chunk>, StorageError> {
         if self.wants_more() {
-            return Err(self.damaged("no chunk holds this byte".to_owned()));
+            return Err(self.damaged("the data at this offset is missing".to_owned()));
         }
         Ok(self.chunks)
     }
@@ -122,7 +122,7 @@ pub(super) fn chunk_of(path: &Path, key: &[u8]) -> Result<(JournalId, Offset), S
     match Key::decode(key) {
         Ok((_, Key::Chunk(journal, at))) => Ok((journal, at)),
         Ok((_, other)) => Err(damaged(format!(
-            "the key {other:?} does not belong among the chunks"
+            "the table of journal data has an unexpected key, {other:?}"
         ))),
         Err(error) => Err(damaged(error.to_string())),
     }
@@ -192,14 +192,20 @@ impl<'a> ChunkCheck<'a> {
         let end = at.advance(data.len()).unwrap_or(at);
         if at < next || end == at || needed.is_some_and(|it| it < at) {
             let why = format!(
-                "the chunk stored at offset {at}, of {} bytes, does not fit there",
+                "the {} bytes stored for offset {at} do not line up with the journal's other data",
                 data.len()
             );
             return Err(self.damaged(journal, needed.unwrap_or(next), why));
         }
         // Earlier releases and repairs leave a few such chunks, so only the simulation is strict.
         if cfg!(sim) && !self.needed.overlaps(StoredRange::new(journal, at, end)) {
-            return Err(self.damaged(journal, at, format!("nothing needs the chunk up to {end}")));
+            return Err(self.damaged(
+                journal,
+                at,
+                format!(
+                    "the data up to offset {end} is still stored, although nothing refers to it"
+                ),
+            ));
         }
         self.ends.insert(journal, end);
         Ok(())
@@ -212,7 +218,9 @@ impl<'a> ChunkCheck<'a> {
                 return Err(self.damaged(
                     *journal,
                     *end,
-                    "the state has data of this journal, but no record of it".to_owned(),
+                    "this server's database holds bytes of the journal, but does not list the \
+                     journal"
+                        .to_owned(),
                 ));
             }
         }
@@ -325,7 +333,7 @@ impl Loader {
                 key
             }
             Key::Chunk(..) | Key::Segment(_) | Key::Meta(MetaItem::Recount) => {
-                let why = format!("the key {key:?} does not belong among the records");
+                let why = format!("the table of metadata has an unexpected key, {key:?}");
                 return Err(CodecError::damaged("record", why));
             }
         };
@@ -375,10 +383,14 @@ impl Loader {
         let counters = match (self.counters, self.applied) {
             (Some(counters), true) => counters,
             (None, false) if records == 0 => Counters::default(),
-            (None, _) => return Err(damaged("the counters' record is missing")),
+            (None, _) => {
+                return Err(damaged(
+                    "the record that stores the cluster's counters is missing",
+                ));
+            }
             (_, false) => {
                 return Err(damaged(
-                    "the record of the last applied log entry is missing",
+                    "it does not record which Raft log entry was applied last",
                 ));
             }
         };
@@ -402,7 +414,7 @@ impl Loader {
         }
         state
             .put_history_records(self.of_histories)
-            .ok_or_else(|| damaged("a history record refers to a journal that is missing"))?;
+            .ok_or_else(|| damaged("a worker's history refers to a journal that is missing"))?;
         for (id, record) in self.of_cluster {
             state.put_cluster_record(id, record);
         }

@@ -83,7 +83,8 @@ impl MarkerFile {
             return Err(StorageError::damaged(
                 &path,
                 0,
-                "neither of its two slots is intact",
+                "the file keeps two records of how far the Raft log was synced, and neither is \
+                 intact",
             ));
         };
         let file = fs::open_or_create(&path).map_err(StorageError::io("open", &path))?;

@@ -662,7 +662,7 @@ impl Future for Durable {
         Pin::new(&mut self.done).poll(context).map(|answer| {
             answer.unwrap_or_else(|_| {
                 Err(StorageError::GateClosed {
-                    reason: "the log writer has ended".into(),
+                    reason: "the thread that writes the Raft log has exited".into(),
                 })
             })
         })

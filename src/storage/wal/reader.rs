@@ -118,6 +118,8 @@ fn verify(
             kind,
             payload: buffer.slice_ref(payload).into(),
         }),
-        _ => Err(damaged("another record is in its place".into())),
+        _ => Err(damaged(
+            "a different record is stored where this Raft log entry should be".into(),
+        )),
     }
 }

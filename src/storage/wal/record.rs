@@ -105,7 +105,7 @@ pub(super) struct Frame<'a> {
 pub(super) enum NoRecord {
     #[error("found zeros or the end of the file instead of a record")]
     Nothing,
-    #[error("the bytes there are not a valid record header for this segment")]
+    #[error("the bytes there are not a valid record header for this file")]
     BadHeader,
     #[error("the record is cut off")]
     CutOff,

@@ -125,14 +125,14 @@ fn replay(
     let (Some((bytes, end)), Some((_, segment)), Some(index)) =
         (newest, segments.pop_last(), replay.index)
     else {
-        let what = "it holds no segment that can be read";
+        let what = "the directory has no readable Raft log file";
         return Err(StorageError::damaged(dir, 0, what));
     };
     let absent = index.absent_through();
     if let Some(through) = absent.filter(|through| applied.is_none_or(|at| at < through.index)) {
         let from = index.last_purged.map_or(0, |purged| purged.index + 1);
         let what = format!(
-            "entries {from} to {} are in segments that are gone",
+            "the files with Raft log entries {from} to {} are gone",
             through.index
         );
         return Err(StorageError::damaged(dir, 0, what));
@@ -152,7 +152,7 @@ fn open_marker(dir: &Path, listing: &Listing) -> Result<(MarkerFile, Marker), St
         return Err(StorageError::damaged(
             &path,
             0,
-            "it is missing, so it is not known how far the log was synced",
+            "the file is missing, so it is not known how far the log was synced",
         ));
     }
     Ok((MarkerFile::create(dir)?, Marker::default()))
@@ -160,7 +160,7 @@ fn open_marker(dir: &Path, listing: &Listing) -> Result<(MarkerFile, Marker), St
 
 fn measure(spares: &[PathBuf]) -> Result<Vec<(PathBuf, u64)>, StorageError> {
     let measured = spares.iter().map(|path| {
-        let metadata = fs::metadata(path).map_err(StorageError::io("look at", path))?;
+        let metadata = fs::metadata(path).map_err(StorageError::io("inspect", path))?;
         Ok((path.clone(), metadata.len()))
     });
     measured.collect()
@@ -169,13 +169,13 @@ fn measure(spares: &[PathBuf]) -> Result<Vec<(PathBuf, u64)>, StorageError> {
 /// Reads a whole segment into memory: at most 128 MiB, one at a time.
 pub(super) fn read_segment(path: &Path) -> Result<Vec<u8>, StorageError> {
     let bytes = fs::metadata(path)
-        .map_err(StorageError::io("look at", path))?
+        .map_err(StorageError::io("inspect", path))?
         .len();
     if bytes > u64::from(SEGMENT_BYTES_MAX) {
         return Err(StorageError::damaged(
             path,
             u64::from(SEGMENT_BYTES_MAX),
-            "it is longer than a segment can be",
+            "the file is larger than a Raft log file can be",
         ));
     }
     fs::read(path).map_err(StorageError::io("read", path))
@@ -211,7 +211,8 @@ impl Chain {
                     return Err(StorageError::damaged(
                         &path,
                         0,
-                        "its beginning is unreadable and there is no earlier log segment",
+                        "the beginning of this Raft log file is unreadable, and the previous \
+                         file is missing",
                     ));
                 }
             }
@@ -224,7 +225,7 @@ impl Chain {
             if !follows || !this.retired.is_empty() {
                 let path = segment_path(dir, sequence);
                 let bytes = fs::metadata(&path)
-                    .map_err(StorageError::io("look at", &path))?
+                    .map_err(StorageError::io("inspect", &path))?
                     .len();
                 let generation = Generation {
                     sequence,
@@ -239,7 +240,7 @@ impl Chain {
             }
             let path = segment_path(dir, sequence);
             let segment = begun(dir, sequence)?.ok_or_else(|| {
-                StorageError::damaged(&path, 0, "its header or its first record is unreadable")
+                StorageError::damaged(&path, 0, "the file's header or first record is unreadable")
             })?;
             this.segments.insert(sequence, Arc::new(segment));
         }
@@ -252,7 +253,7 @@ impl Chain {
             return Err(StorageError::damaged(
                 &path,
                 0,
-                "the segment is gone, although it had been synced",
+                "this Raft log file is gone, although it had been synced",
             ));
         }
         Ok(this)
@@ -274,7 +275,7 @@ pub(super) fn check_sealed(segment: &Segment, successor: &Segment) -> Result<u64
     }
     let next = beginning(&successor.path, successor.generation.sequence)?;
     let unreadable =
-        |path| StorageError::damaged(path, 0, "its header or its first record is unreadable");
+        |path| StorageError::damaged(path, 0, "the file's header or first record is unreadable");
     let end = next
         .state
         .ok_or_else(|| unreadable(&successor.path))?
@@ -287,7 +288,7 @@ pub(super) fn check_sealed(segment: &Segment, successor: &Segment) -> Result<u64
     let file = fs::open(path).map_err(StorageError::io("open", path))?;
     let length = file
         .metadata()
-        .map_err(StorageError::io("look at", path))?
+        .map_err(StorageError::io("inspect", path))?
         .len();
     let (mut offset, mut read, mut window) =
         (u64::from(FIRST_RECORD), u64::from(FIRST_RECORD), Vec::new());
@@ -318,8 +319,8 @@ pub(super) fn check_sealed(segment: &Segment, successor: &Segment) -> Result<u64
 
     if offset != u64::from(end) {
         let what = format!(
-            "no valid record is at byte {offset}, but the segment's records should continue \
-             up to byte {end}"
+            "no valid record is at byte {offset}, but the file's records should continue up to \
+             byte {end}"
         );
         return Err(StorageError::damaged(path, offset, what));
     }
@@ -337,7 +338,7 @@ fn beginning(path: &Path, sequence: u64) -> Result<Beginning, StorageError> {
     let file = fs::open(path).map_err(StorageError::io("open", path))?;
     let file_bytes = file
         .metadata()
-        .map_err(StorageError::io("look at", path))?
+        .map_err(StorageError::io("inspect", path))?
         .len();
     let mut bytes =
         vec![0; BEGINNING_BYTES.min(usize::try_from(file_bytes).unwrap_or(BEGINNING_BYTES))];
@@ -390,8 +391,8 @@ fn vouching_record(
         match decode(&bytes[offset..], generation) {
             Ok(frame) if frame.synced > end => {
                 let what = format!(
-                    "no valid record is there, but the record at byte {offset} was written after everything before byte \
-                     {} had been synced",
+                    "no valid record is there, although a later record (at byte {offset}) \
+                     shows that the file had been synced up to byte {}",
                     frame.synced
                 );
                 return ControlFlow::Break(StorageError::damaged(path, u64::from(end), what));
@@ -497,18 +498,20 @@ impl Replay {
             return match &self.previous {
                 Some((path, end)) if is_first && state.previous_end != *end => {
                     let what = format!(
-                        "no valid record is there, but the next segment says that this one ends \
-                         at byte {}",
+                        "the valid records end there, but the next Raft log file says that \
+                         they end at byte {}",
                         state.previous_end
                     );
                     Err(StorageError::damaged(path, u64::from(*end), what))
                 }
                 Some(_) if is_first && index.is_continued_by(&state) => Ok(()),
-                _ => impossible("this segment does not continue the previous one"),
+                _ => impossible("this Raft log file does not continue the previous one"),
             };
         }
         let Some(index) = &mut self.index else {
-            return impossible("the segment does not begin with the state of the log");
+            return impossible(
+                "the file lacks the summary record with which every Raft log file begins",
+            );
         };
         match frame.record {
             Record::Entry { log_id, .. } => {
@@ -521,7 +524,7 @@ impl Replay {
                     bytes: frame.bytes,
                 };
                 if !index.append(log_id, location) {
-                    return impossible("the entry does not follow the one before");
+                    return impossible("the Raft log entry there is out of sequence");
                 }
             }
             Record::Vote(vote) => index.vote = Some(vote),

@@ -95,7 +95,7 @@ fn own_what_is_written(dir: &Path) -> Result<(), StorageError> {
     for path in newest.chain([dir.join(marker::FILE_NAME)]) {
         let is_shared = match fs::has_other_names(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => false, // there may be no marker
-            is_shared => is_shared.map_err(StorageError::io("look at", &path))?,
+            is_shared => is_shared.map_err(StorageError::io("inspect", &path))?,
         };
         if is_shared {
             let bytes = fs::read(&path).map_err(StorageError::io("read", &path))?;

@@ -145,7 +145,7 @@ pub(super) fn given_back(dir: &Path) -> Result<Option<(PathBuf, u64)>, StorageEr
     let Some(path) = list(dir)?.spares.pop() else {
         return Ok(None);
     };
-    let found = fs::metadata(&path).map_err(StorageError::io("look at", &path))?;
+    let found = fs::metadata(&path).map_err(StorageError::io("inspect", &path))?;
     Ok(Some((path, found.len())))
 }
 
@@ -161,7 +161,7 @@ pub(super) struct Listing {
 /// Lists a log directory; empty if it is not there. Other files are left alone.
 pub(super) fn list(dir: &Path) -> Result<Listing, StorageError> {
     let mut listing = Listing::default();
-    if !fs::exists(dir).map_err(StorageError::io("look at", dir))? {
+    if !fs::exists(dir).map_err(StorageError::io("inspect", dir))? {
         return Ok(listing);
     }
     for name in fs::list_dir(dir).map_err(StorageError::io("list", dir))? {

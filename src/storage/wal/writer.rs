@@ -235,7 +235,7 @@ impl Writer {
                 self.outcomes.push(Outcome::Sealed { done });
                 self.sync_wanted = true;
                 let path = &self.active.segment.path;
-                if fs::has_other_names(path).map_err(StorageError::io("look at", path))? {
+                if fs::has_other_names(path).map_err(StorageError::io("inspect", path))? {
                     self.seal()?;
                 }
                 Ok(())
@@ -569,7 +569,7 @@ impl Writer {
             let is_kept = match fs::has_other_names(&segment.path) {
                 // Somebody has deleted it. Nothing needs its entries any more.
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
-                found => found.map_err(StorageError::io("look at", &segment.path))?,
+                found => found.map_err(StorageError::io("inspect", &segment.path))?,
             };
             let is_sound = segment.generation.sequence > self.renewed_sequence;
             if self.spares.len() < SPARES_MAX && !is_kept && is_sound {

@@ -137,8 +137,14 @@ async fn peaks_mib(
         );
         meter.read();
         peaks.push(
-            float(meter.used().context("the servers are gone")?.after.servers[leader - 1].peak_rss)
-                / MIB,
+            float(
+                meter
+                    .used()
+                    .context("cannot read how much memory the servers use")?
+                    .after
+                    .servers[leader - 1]
+                    .peak_rss,
+            ) / MIB,
         );
     }
     for writer in &mut writers {

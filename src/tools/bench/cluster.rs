@@ -137,8 +137,7 @@ impl Cluster {
         servers.nodes.clear();
         dev::start_cluster(&self.context, &servers.layout, &mut servers.nodes).await?;
         let dir = &servers.dir;
-        cold::drop_cached(dir)
-            .map_err(|error| exit::cannot("drop the cached pages of", dir, &error))
+        cold::drop_cached(dir).map_err(|error| exit::cannot("drop the page cache for", dir, &error))
     }
 
     /// The number of the server that leads.
@@ -189,7 +188,10 @@ impl Cluster {
             Some((&servers.layout, node))
         });
         server.ok_or_else(|| {
-            let message = format!("this command has not started a server n{number}");
+            let message = format!(
+                "this workload needs to control server n{number}, but `bench` did not start \
+                 that server"
+            );
             Failure::usage(message).try_next("--start-nodes 3")
         })
     }

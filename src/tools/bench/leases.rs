@@ -110,7 +110,10 @@ fn allow_files(workers: usize, connections: usize) -> Result<(), Failure> {
     limits::raise_open_files().context("cannot raise the limit of open files")?;
     let needed = 7 * (workers + connections);
     if limits::open_files() < needed {
-        let message = format!("cannot measure L1: {workers} workers need {needed} open files");
+        let message = format!(
+            "cannot measure L1: {workers} workers need {needed} open files, which is more than \
+             this process may open"
+        );
         return Err(Failure::usage(message)
             .try_next("a higher `ulimit -Hn`, or fewer --writers or --connections"));
     }
@@ -150,7 +153,7 @@ async fn lag(cluster: &Cluster, scratch: &Path, lasts: Duration) -> Result<Laten
             while fs::metadata(&copy).map_or(0, |found| found.len()) < end {
                 ensure!(
                     at.elapsed() < Duration::from_secs(30),
-                    "the standby has not received a commit within 30 s"
+                    "a commit did not reach the standby within 30 s"
                 );
                 thread::park_timeout(Duration::from_micros(250));
             }
@@ -182,7 +185,8 @@ impl Crowd {
     ) -> Result<Self, Failure> {
         let (job, mut workers) = (fresh_worker()?.job, Vec::new());
         for number in 0..count {
-            let worker = WorkerName::new(&format!("w{number}")).context("no name")?;
+            let worker = WorkerName::new(&format!("w{number}"))
+                .context("cannot make a valid worker name")?;
             workers.push(WorkerRef {
                 job: job.clone(),
                 worker,
@@ -214,7 +218,7 @@ impl Crowd {
         let mut ready = idlers.ready.subscribe();
         tokio::select! {
             _ = ready.wait_for(|ready| *ready == count) => {}
-            ended = &mut ended => ended.context("the idle workers are gone")??,
+            ended = &mut ended => ended.context("the thread of the idle workers has crashed")??,
         }
         Ok(Self {
             idlers,
@@ -227,7 +231,9 @@ impl Crowd {
     async fn stop(self) -> Result<[u64; 2]> {
         let counts = [&self.idlers.expired, &self.idlers.replaced].map(|it| it.load(Relaxed));
         drop(self.stop);
-        self.ended.await.context("the idle workers are gone")??;
+        self.ended
+            .await
+            .context("the thread of the idle workers has crashed")??;
         Ok(counts)
     }
 }

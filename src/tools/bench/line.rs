@@ -61,7 +61,7 @@ pub(super) struct Line {
 
 impl Line {
     pub(super) fn of<P: Printed>(printed: &P) -> Result<Self, Failure> {
-        let json = serde_json::to_string(printed).context("cannot write JSON")?;
+        let json = serde_json::to_string(printed).context("cannot format the result as JSON")?;
         let (headers, row) = printed.row().into_iter().unzip();
         Ok(Self { json, headers, row })
     }

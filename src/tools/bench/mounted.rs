@@ -166,7 +166,7 @@ impl Scratch {
     ) -> Result<T> {
         let dir = self.0.clone();
         task::blocking(move || {
-            work(&dir).with_context(|| format!("cannot measure {}", dir.display()))
+            work(&dir).with_context(|| format!("cannot run the benchmark in {}", dir.display()))
         })
         .await
     }
@@ -365,11 +365,13 @@ fn sqlite_commits_s(dir: &Path, lasts: Duration) -> Result<f64> {
         .stdin
         .take()
         .zip(shell.stdout.take())
-        .context("sqlite3 was started without its pipes")?;
+        .context("cannot connect to the stdin and stdout of sqlite3")?;
     let mut answers = BufReader::new(output).lines();
     let mut ask = move |sql: &str| -> Result<()> {
         writeln!(input, "{sql}")?;
-        answers.next().context("sqlite3 has failed")??;
+        answers
+            .next()
+            .context("sqlite3 exited before it answered a query")??;
         Ok(())
     };
     ask("PRAGMA journal_mode=WAL; PRAGMA synchronous=FULL; CREATE TABLE t(v);")?;

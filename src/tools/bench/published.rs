@@ -202,9 +202,13 @@ async fn haproxy(dir: &Path, server: SocketAddr) -> Result<(Child, SocketAddr)> 
         .arg(path)
         .kill_on_drop(true)
         .spawn();
-    let mut child = started.context("cannot start `haproxy`, which P1 compares with")?;
+    let mut child =
+        started.context("cannot start `haproxy`, which workload P1 needs for comparison")?;
     while ask_once(address).await.is_err() {
-        anyhow::ensure!(child.try_wait()?.is_none(), "haproxy has exited");
+        anyhow::ensure!(
+            child.try_wait()?.is_none(),
+            "haproxy exited before it forwarded a request"
+        );
         time::sleep(Duration::from_millis(10)).await;
     }
     Ok((child, address))
@@ -235,7 +239,10 @@ impl Server {
                             let mut sqlite = sqlite.lock().await;
                             sqlite
                                 .as_mut()
-                                .context("no database")?
+                                .context(
+                                    "the benchmark's server got a write request, but has no \
+                                     database open",
+                                )?
                                 .ask("INSERT INTO t VALUES (randomblob(100))")
                                 .await?;
                         }
@@ -289,7 +296,7 @@ impl Sqlite {
             .await?;
         anyhow::ensure!(
             self.1.read_until(b'!', &mut Vec::new()).await? > 0,
-            "sqlite3 has exited"
+            "sqlite3 exited before it answered a query"
         );
         Ok(())
     }
@@ -341,7 +348,9 @@ async fn gap_ms(address: SocketAddr, event: impl Future<Output = Result<()>>) ->
                     longest = longest.max(std::mem::replace(&mut last, Instant::now()).elapsed())
                 }
                 Err(error) if error.kind() == std::io::ErrorKind::ConnectionRefused => {
-                    return Err(error).context("a new connection was refused");
+                    return Err(error).context(
+                        "the published port refused a connection during the switchover or failover",
+                    );
                 }
                 Err(_) => continue,
             }

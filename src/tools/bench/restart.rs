@@ -101,8 +101,10 @@ async fn replace(
     let members = members.into_iter().filter_map(|member| member.member);
     let member = members.into_iter().find(|m| m.client_address == address);
     let member = member.ok_or_else(|| {
-        Failure::error(format!("the server at {address} is not a member"))
-            .try_next("dos-cluster member list")
+        Failure::error(format!(
+            "cannot replace the server at {address}: it is not a member of the cluster"
+        ))
+        .try_next("dos-cluster member list")
     })?;
     client.remove_member(NodeId(member.node_id)).await?;
     cluster.wipe(number)?;

@@ -215,7 +215,8 @@ async fn follower(client: &Client) -> Result<String, Failure> {
     member
         .map(|member| member.client_address.clone())
         .ok_or_else(|| {
-            Failure::error("the cluster names no members").try_next("dos-cluster member list")
+            Failure::error("the cluster's status lists no voter to restore from")
+                .try_next("dos-cluster member list")
         })
 }
 

@@ -29,7 +29,7 @@ impl Stop {
         tokio::select! {
             done = work => done,
             () = self.asked.clone() => {
-                Err(Failure::error("a signal stopped the measurement before its end"))
+                Err(Failure::error("the benchmark was interrupted by a signal"))
             }
         }
     }

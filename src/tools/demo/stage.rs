@@ -45,7 +45,7 @@ pub(super) async fn play(
     // From here on, whatever was started is stopped in any case.
     let (ended, stopped) = tokio::select! {
         ended = story(&dir, &mut servers, &mut workers) => (ended, false),
-        () = stop => (Err(Failure::error("a signal stopped the demo before its end")), true),
+        () = stop => (Err(Failure::error("the demo was interrupted by a signal")), true),
     };
     for worker in &mut workers {
         worker.kill().await.ok();
@@ -92,7 +92,10 @@ pub(crate) async fn bring_back(
             return Ok(target);
         }
         if Instant::now() >= deadline {
-            let message = format!("{} has not caught up", NodeId(number as u64));
+            let message = format!(
+                "server {} has not caught up with the leader in time",
+                NodeId(number as u64)
+            );
             return Err(Failure::new(Exit::Timeout, message));
         }
         time::sleep(ASK_EVERY).await;

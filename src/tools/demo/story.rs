@@ -157,7 +157,8 @@ impl Stage<'_> {
     }
 
     fn start_worker(&self, share: u64, dir: &Path) -> Result<Child, Failure> {
-        let program = std::env::current_exe().context("cannot find this program")?;
+        let program = std::env::current_exe()
+            .context("cannot find the path of the running dos-cluster executable")?;
         let log = self.dir.join(format!("w{}.log", share + 1));
         let errors = fs::OpenOptions::new().append(true).create(true).open(&log);
         let errors = errors.map_err(|error| exit::cannot("open", &log, &error))?;
@@ -255,7 +256,7 @@ impl Stage<'_> {
         if !self.done.contains(&true) {
             return Ok(());
         }
-        let message = "the input is too short: a worker was done before one could be killed";
+        let message = "the input is too short: a worker finished before the demo could kill one";
         Err(Failure::error(message)
             .try_next("give a longer --input, or a lower --lines-per-second or --checkpoint-lines"))
     }

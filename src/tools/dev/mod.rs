@@ -257,7 +257,7 @@ async fn watch(context: &Context, layout: &Layout, nodes: &mut [DevNode]) -> Res
             }
         }
         if nodes.iter().all(DevNode::has_ended) {
-            let failure = Failure::error("all nodes have ended");
+            let failure = Failure::error("all nodes have exited");
             return Err(failure.try_next(format!("see their logs, {}", layout.logs())));
         }
         time::sleep(ASK_EVERY).await;

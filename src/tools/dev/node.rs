@@ -37,7 +37,8 @@ pub(crate) struct DevNode {
 impl DevNode {
     /// Starts node `number` of the cluster.
     pub(crate) fn start(layout: &Layout, number: usize) -> Result<Self, Failure> {
-        let program = std::env::current_exe().context("cannot find this program")?;
+        let program = std::env::current_exe()
+            .context("cannot find the path of the running dos-cluster executable")?;
         let (log, pid_file) = (layout.path(number, ".log"), layout.path(number, ".pid"));
         let ports = layout.ports(number);
         let data_dir = layout.path(number, "");

@@ -91,7 +91,7 @@ impl Layout {
         fs::create_private_dir_all(dir).map_err(|error| exit::cannot("create", dir, &error))?;
         let lock = Self::lock(dir)?;
         let path = dir.join("ports.json");
-        let exists = fs::exists(&path).map_err(|error| exit::cannot("look at", &path, &error))?;
+        let exists = fs::exists(&path).map_err(|error| exit::cannot("inspect", &path, &error))?;
         let (ports, reserved) = if exists {
             let known = read(&path)?;
             check_same(dir, &known, nodes, base_port)?;
@@ -128,7 +128,8 @@ impl Layout {
                     "{} is in use: another `dos-cluster dev` runs there",
                     dir.display()
                 );
-                Err(Failure::error(message).try_next("stop it, or choose another --dir"))
+                Err(Failure::error(message)
+                    .try_next("stop that `dos-cluster dev`, or choose another --dir"))
             }
             Err(error) => Err(exit::cannot("lock", &path, &error)),
         }
@@ -185,12 +186,13 @@ impl Layout {
                 let pid = pid.and_then(|bytes| String::from_utf8(bytes).ok());
                 return Err(match pid {
                     Some(pid) => failure.try_next(format!(
-                        "kill {}, if that is the node that an earlier run left behind",
+                        "kill {}, if that process is a node left over from an earlier \
+                         `dos-cluster dev`",
                         pid.trim()
                     )),
                     None => failure,
                 }
-                .try_next("another --dir, with free ports"));
+                .try_next("another --dir, for a new cluster on free ports"));
             }
         }
         Ok(())
@@ -200,11 +202,15 @@ impl Layout {
 fn read(path: &Path) -> Result<Vec<Ports>, Failure> {
     let bytes = fs::read(path).map_err(|error| exit::cannot("read", path, &error))?;
     let ports: Vec<Ports> = serde_json::from_slice(&bytes).map_err(|error| {
-        Failure::error(format!("cannot use {}: {error}", path.display())).try_next("another --dir")
+        Failure::error(format!(
+            "cannot read the nodes' ports from {}: {error}",
+            path.display()
+        ))
+        .try_next("another --dir")
     })?;
     if ports.is_empty() {
         return Err(Failure::error(format!(
-            "cannot use {}: it names no node",
+            "cannot read the nodes' ports from {}: the file lists no nodes",
             path.display()
         )));
     }
@@ -212,7 +218,8 @@ fn read(path: &Path) -> Result<Vec<Ports>, Failure> {
 }
 
 fn write(path: &Path, ports: &[Ports]) -> Result<(), Failure> {
-    let text = serde_json::to_vec_pretty(ports).context("cannot write JSON")?;
+    let text =
+        serde_json::to_vec_pretty(ports).context("cannot format the nodes' ports as JSON")?;
     write_file(path, &text)
 }
 
@@ -239,13 +246,14 @@ fn check_same(
         return Ok(());
     }
     let message = format!(
-        "{} holds a cluster of {} nodes whose ports begin at {}",
+        "{} already holds a cluster of {} nodes whose ports begin at {}; --nodes and \
+         --base-port cannot change it",
         dir.display(),
         known.len(),
         known[0].client
     );
     Err(Failure::usage(message)
-        .try_next("the same without --nodes and --base-port, or with another --dir"))
+        .try_next("the same command without --nodes and --base-port, or with another --dir"))
 }
 
 /// Chooses four ports for each node: from `base_port` on, from the usual one, or where enough ports in a row are free.
@@ -255,7 +263,8 @@ fn choose(nodes: u16, base_port: Option<u16>) -> Result<(Vec<Ports>, Vec<UdpSock
     };
     let ports = ports_from(base, nodes).ok_or_else(|| {
         Failure::usage(format!(
-            "--base-port {base} leaves no room for four ports for each of {nodes} nodes"
+            "--base-port {base} is too high: {nodes} nodes need four ports each, and ports end \
+             at 65535"
         ))
     })?;
     let reserved = ports.iter().flat_map(|ports| ports.all());
@@ -293,7 +302,8 @@ fn choose_free(nodes: u16) -> Result<(Vec<Ports>, Vec<UdpSocket>), Failure> {
     }
     let count = nodes * PORTS_PER_NODE;
     let message = format!("cannot find {count} free ports in a row below {outgoing}");
-    Err(Failure::error(message).try_next("the same with --base-port PORT"))
+    Err(Failure::error(message)
+        .try_next("the same command with --base-port PORT, the first of the ports to use"))
 }
 
 fn is_free(port: u16) -> bool {

@@ -41,7 +41,7 @@ impl Database {
             path: self.path.join(format!("{number:06}.blob")),
             bytes: HEADER_BYTES + record_bytes + FOOTER_BYTES,
         };
-        let listed = listed.map_err(rocks("look at", &self.path))?;
+        let listed = listed.map_err(rocks("inspect", &self.path))?;
         Ok(listed.map(|files| files.into_iter().map(file).collect()))
     }
 }

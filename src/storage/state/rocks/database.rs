@@ -132,7 +132,7 @@ impl Database {
     fn family(&self, name: &str) -> Result<&ColumnFamily, StorageError> {
         let damaged = || StorageError::StateDamaged {
             path: self.path.clone(),
-            what: format!("it has no column family {name}"),
+            what: format!("the RocksDB column family `{name}` is missing"),
         };
         self.db.cf_handle(name).ok_or_else(damaged)
     }
@@ -583,7 +583,8 @@ fn counts(db: &DB, path: &Path) -> Result<Counts, StorageError> {
         what,
     };
     let places = db.cf_handle(PLACES);
-    let places = places.ok_or_else(|| damaged(format!("it has no column family {PLACES}")))?;
+    let places = places
+        .ok_or_else(|| damaged(format!("the RocksDB column family `{PLACES}` is missing")))?;
     let mut options = ReadOptions::default();
     options.set_iterate_lower_bound(Key::prefix(KeyKind::Meta, GROUP));
     let mut records = db.raw_iterator_cf_opt(places, options);
@@ -597,7 +598,11 @@ fn counts(db: &DB, path: &Path) -> Result<Counts, StorageError> {
                 counts.used.insert(segment, u64::from_le_bytes(*used));
             }
             (Ok((_, Key::Meta(MetaItem::Recount))), _) => counts.are_too_high = true,
-            _ => return Err(damaged("a segment's record is invalid".to_owned())),
+            _ => {
+                return Err(damaged(
+                    "the record of how much of a data file is in use is invalid".to_owned(),
+                ));
+            }
         }
         records.next();
     }

@@ -216,7 +216,7 @@ pub(super) fn flush(db: &DB, _: &[&ColumnFamily]) -> Result<(), Error> {
 pub(super) fn snapshot_into(db: &DB, dir: &Path) -> Result<(), Error> {
     let tables = db.tables().clone();
     write_file(&db.path, &tables)?;
-    if fs::exists(dir).map_err(StorageError::io("look at", dir))? {
+    if fs::exists(dir).map_err(StorageError::io("inspect", dir))? {
         let there = std::io::ErrorKind::AlreadyExists.into();
         return Err(StorageError::io("create", dir)(there).into());
     }
@@ -418,7 +418,8 @@ fn decode(path: &Path, raw: Bytes) -> Result<Tables, StorageError> {
     while !body.is_empty() {
         let entry = take_entry(&mut body);
         let entry = entry.and_then(|(place, key, raw)| Some((tables.get_mut(place)?, key, raw)));
-        let (table, key, raw) = entry.ok_or_else(|| damaged("an entry is cut off".to_owned()))?;
+        let (table, key, raw) =
+            entry.ok_or_else(|| damaged("a key-value entry is truncated".to_owned()))?;
         table.insert(key.to_vec(), raw.to_vec());
     }
     Ok(Tables(tables.map(Arc::new)))

@@ -73,15 +73,15 @@ pub(super) fn read_pointer(dir: &Path) -> Result<Option<u64>, StorageError> {
     let number = std::str::from_utf8(&name).ok().and_then(database_number);
     let number = number.ok_or_else(|| {
         damaged(format!(
-            "it names {name:?}, which is not a valid name for a state database"
+            "this file should name the database's directory, but contains {name:?}"
         ))
     })?;
     let named = database_path(dir, number);
-    if fs::exists(&named).map_err(StorageError::io("look at", &named))? {
+    if fs::exists(&named).map_err(StorageError::io("inspect", &named))? {
         Ok(Some(number))
     } else {
         Err(damaged(format!(
-            "it names {}, which is gone",
+            "this file points to the database {}, which is missing",
             named.display()
         )))
     }
@@ -100,7 +100,11 @@ pub(super) fn left_overs(dir: &Path, pointer: Option<u64>) -> Result<Vec<PathBuf
             // No crash leaves this: a first database has no tables before the pointer exists.
             return Err(StorageError::StateDamaged {
                 path: dir.join(POINTER_NAME),
-                what: format!("it is gone, but {} holds data", path.display()),
+                what: format!(
+                    "this file, which names the current database, is missing, although {} \
+                     holds data",
+                    path.display()
+                ),
             });
         }
         found.push(path);

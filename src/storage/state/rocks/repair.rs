@@ -128,7 +128,7 @@ impl RocksStore {
     }
 
     fn check_rocksdb_lengths(&self, database: &Database) -> Result<(), StorageError> {
-        let tables = engine::tables(&database.db).map_err(rocks("look at", &database.path))?;
+        let tables = engine::tables(&database.db).map_err(rocks("inspect", &database.path))?;
         let tables = tables
             .into_iter()
             .map(|(name, bytes)| (database.path.join(name), bytes));

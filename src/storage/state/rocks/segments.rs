@@ -185,7 +185,7 @@ impl Segments {
             Some(own) => own,
             None => self
                 .create()
-                .map_err(StorageError::io("create a segment in", &self.dir))?,
+                .map_err(StorageError::io("create a data file in", &self.dir))?,
         };
         let size = |bytes: &[u8]| u32::try_from(bytes.len()).expect("a batch has a few MiB");
         // The log may reuse the file. So it has whole blocks, and its first one never looks like a header.
@@ -400,7 +400,7 @@ impl Segments {
         open.remove(&segment);
         let path = self.path(segment);
         let given = log.map_or(Ok(false), |log| give_back(&log, &path, segment));
-        if given.map_err(StorageError::io("give back", &path))? {
+        if given.map_err(StorageError::io("recycle the file", &path))? {
             return Ok(());
         }
         fs::unless_missing(fs::remove_file(&path)).map_err(StorageError::io("remove", &path))
@@ -412,7 +412,7 @@ impl Segments {
         match fs::metadata(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
             Err(error) if fs::is_bad_sector(&error) => Err(unusable(&self.dir, segment, &error)),
-            found => Ok(found.map_err(StorageError::io("look at", &path))?.len()),
+            found => Ok(found.map_err(StorageError::io("inspect", &path))?.len()),
         }
     }
 
@@ -438,7 +438,7 @@ impl Segments {
 
     /// The free space of their disk.
     pub(super) fn free_bytes(&self) -> Result<u64, StorageError> {
-        fs::available_bytes(&self.dir).map_err(StorageError::io("look at", &self.dir))
+        fs::available_bytes(&self.dir).map_err(StorageError::io("inspect", &self.dir))
     }
 
     /// What the next snapshot of a quiet store frees.
@@ -475,7 +475,7 @@ fn unusable(dir: &Path, segment: u64, error: &io::Error) -> StorageError {
 fn gone(dir: &Path, segment: u64) -> StorageError {
     StorageError::StateDamaged {
         path: dir.to_owned(),
-        what: format!("{} is gone", file_name(segment)),
+        what: format!("the data file {} is gone", file_name(segment)),
     }
 }
 

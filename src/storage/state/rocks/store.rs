@@ -94,7 +94,7 @@ impl RocksStore {
     /// Opens the store in `dir` for reading only; `None` if none was made there.
     pub(crate) fn open_to_read(dir: &Path) -> Result<Option<Self>, StorageError> {
         let Some(number) = read_pointer(dir)? else {
-            if fs::exists(dir).map_err(StorageError::io("look at", dir))? {
+            if fs::exists(dir).map_err(StorageError::io("inspect", dir))? {
                 left_overs(dir, None)?;
             }
             return Ok(None);
@@ -238,7 +238,8 @@ impl RocksStore {
         {
             // The tables refer to these segments, which must stay until the image has them, too.
             let _reading = database.segments.reading();
-            engine::snapshot_into(&database.db, dir).map_err(rocks("make a snapshot in", dir))?;
+            engine::snapshot_into(&database.db, dir)
+                .map_err(rocks("create a Raft snapshot in", dir))?;
             database.segments.link_into(dir)?;
         }
         crashsafe::sync_parent(dir)?;

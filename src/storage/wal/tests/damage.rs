@@ -304,7 +304,7 @@ fn a_log_of_which_a_segment_is_gone_can_be_kept_up_to_there() {
     fs::remove_file(segment_path(dir.path(), segments[2])).unwrap();
     assert_damaged(try_open(dir.path()), "a segment is gone");
     let damage = cut_at_damage(dir.path(), None).unwrap().unwrap();
-    assert!(damage.contains("segments that are gone"), "{damage}");
+    assert!(damage.contains("the files with Raft log"), "{damage}");
     let last = usize::try_from(before.index).unwrap();
     assert_eq!(all(&open(dir.path()).0), entries[..=last]);
 }

@@ -63,7 +63,7 @@ pub(super) async fn run(dir: Option<&Path>, effort: Effort, stop: &Stop) -> Resu
     fs::create_private_dir_all(&dir).map_err(|error| exit::cannot("create", &dir, &error))?;
     let measured = stop.or(async {
         let measured = measure(&dir, effort).await;
-        measured.map_err(|error| exit::cannot("measure with files in", &dir, &error))
+        measured.map_err(|error| exit::cannot("run the benchmark in", &dir, &error))
     });
     let measured = measured.await;
     let removed = fs::remove_dir_all(&dir);

@@ -76,8 +76,10 @@ pub(super) fn of_file(path: &Path) -> Result<String, Failure> {
     {
         runs.push(serde_json::from_str(line).map_err(|error| {
             let (number, path) = (index + 1, path.display());
-            Failure::error(format!("cannot use line {number} of {path}: {error}"))
-                .try_next("a file that holds the stdout of `dos-cluster bench`")
+            Failure::error(format!(
+                "line {number} of {path} is not a benchmark result in JSON: {error}"
+            ))
+            .try_next("a file that holds the stdout of `dos-cluster bench`")
         })?);
     }
     Ok(page(&runs))

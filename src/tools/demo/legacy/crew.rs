@@ -152,7 +152,10 @@ impl<'a> Crew<'a> {
         }
         self.position = to;
         let rollback = self.rollback;
-        let initializer = self.members.first_mut().context("a job without workers")?;
+        let initializer = self
+            .members
+            .first_mut()
+            .context("the demo's job has no workers")?;
         let id = match initializer.order(&Order::Begin { rollback }).await? {
             Said::Begun { id } => id,
             other => return Err(initializer.unexpected(&other)),
@@ -226,7 +229,10 @@ impl<'a> Crew<'a> {
             }
             if Instant::now() >= deadline {
                 let line = self.line;
-                let message = format!("the recovery line stays at {line}, behind {id}");
+                let message = format!(
+                    "the recovery line did not reach checkpoint {id} in time: it is still at \
+                     {line}"
+                );
                 return Err(Failure::new(Exit::Timeout, message)
                     .try_next(format!("see the logs in {}", self.scene.dir.display())));
             }
@@ -237,7 +243,10 @@ impl<'a> Crew<'a> {
     /// Rolls every worker, the source and the sink back to the initializer's last complete checkpoint; returns that, and how many
     /// results will come again.
     pub(super) async fn roll_back(&mut self) -> Result<(u64, usize), Failure> {
-        let initializer = self.members.first_mut().context("a job without workers")?;
+        let initializer = self
+            .members
+            .first_mut()
+            .context("the demo's job has no workers")?;
         let id = match initializer.order(&Order::Recover).await? {
             Said::GoesBackTo { id } => id,
             other => return Err(initializer.unexpected(&other)),
@@ -245,7 +254,9 @@ impl<'a> Crew<'a> {
         let again = self.sink.roll_back(id);
         let again = again.map_err(|error| Failure::new(Exit::Verification, error.to_string()))?;
         let Some(position) = self.positions.get(&id).copied() else {
-            let message = format!("the source has no position for checkpoint {id}");
+            let message = format!(
+                "cannot roll back to checkpoint {id}: the demo recorded no input position for it"
+            );
             return Err(Failure::new(Exit::Verification, message));
         };
         self.position = position;

@@ -112,16 +112,17 @@ pub(super) fn look(prefix: &Path, is_initializer: bool) -> Result<StartMode, Fai
         (false, _) => Ok(StartMode::Fresh),
         (true, true) => Ok(StartMode::Recovering),
         (true, false) => Err(Failure::error(format!(
-            "cannot recover from {}.*: there is no {}",
+            "cannot recover the worker from the files {}.*: those with these endings are \
+             missing: {}",
             prefix.display(),
-            missing.join(", no ")
+            missing.join(", ")
         ))),
     }
 }
 
 fn exists(prefix: &Path, ending: &str) -> Result<bool, Failure> {
     let path = path(prefix, ending);
-    fs::exists(&path).map_err(|error| exit::cannot("look at", &path, &error))
+    fs::exists(&path).map_err(|error| exit::cannot("inspect", &path, &error))
 }
 
 impl Local {
@@ -272,7 +273,7 @@ mod tests {
         }
         assert_eq!(look(&prefix, true).unwrap(), StartMode::Recovering);
         let failure = look(&prefix, false).unwrap_err();
-        assert!(failure.message.contains("no tcp-data"), "{failure:?}");
+        assert!(failure.message.contains("tcp-data"), "{failure:?}");
     }
 
     #[test]

@@ -85,7 +85,8 @@ pub(super) struct Place<'a> {
 }
 
 fn program() -> anyhow::Result<Command> {
-    let program = std::env::current_exe().context("cannot find this program")?;
+    let program = std::env::current_exe()
+        .context("cannot find the path of the running dos-cluster executable")?;
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("DOS_CLUSTER_") {
@@ -133,14 +134,17 @@ impl Gateway {
         let mut child = start(command)?;
         let (lifeline, said) = (child.stdin.take(), child.stdout.take());
         children.push(child);
-        let said = said.context("a gateway was started without its pipes")?;
+        let said = said.context("cannot connect to the stdout of a gateway process")?;
         let mut said = BufReader::new(said).lines();
         let line = time::timeout(STEP_WITHIN, said.next_line()).await;
         let line = line.ok().and_then(Result::ok).flatten();
         let address = line
             .as_deref()
             .and_then(|line| line.strip_prefix(crate::console::lifeline::LISTENING_ON));
-        let silent = || Failure::error("a gateway has ended").try_next("see gateways.log");
+        let silent = || {
+            Failure::error("a gateway exited or hung before it reported its address")
+                .try_next("see gateways.log")
+        };
         Ok(Self {
             address: address.ok_or_else(silent)?.to_owned(),
             child: children.len() - 1,
@@ -188,7 +192,8 @@ impl Member {
         let mut child = start(command)?;
         let pipes = child.stdin.take().zip(child.stdout.take());
         children.push(child);
-        let (orders, said) = pipes.context("a worker was started without its pipes")?;
+        let (orders, said) =
+            pipes.context("cannot connect to the stdin and stdout of a worker process")?;
         let mut member = Self {
             name: place.name.to_owned(),
             host: host.to_owned(),
@@ -219,13 +224,16 @@ impl Member {
         let said = line.ok().and_then(Result::ok).flatten();
         let said = said.and_then(|line| serde_json::from_str(&line).ok());
         said.ok_or_else(|| {
-            let message = format!("{} has ended or does not answer", self.name);
+            let message = format!("worker {} has exited or does not answer", self.name);
             Failure::error(message).try_next(format!("see {}.log", self.name))
         })
     }
 
     pub(super) fn unexpected(&self, said: &Said) -> Failure {
-        Failure::error(format!("{} answered {said:?}", self.name))
+        Failure::error(format!(
+            "worker {} gave an unexpected answer: {said:?}",
+            self.name
+        ))
     }
 
     /// Kills the worker with `kill -9`.
@@ -273,15 +281,15 @@ async fn run_restore<T: serde::de::DeserializeOwned>(
         .stdin(Stdio::null());
     let output = time::timeout(STEP_WITHIN, command.output()).await;
     let output = output
-        .map_err(|_| Failure::new(Exit::Timeout, format!("a restore of {job} has timed out")))?
+        .map_err(|_| Failure::new(Exit::Timeout, format!("the restore of job {job} timed out")))?
         .with_context(|| format!("cannot start {command:?}"))?;
     if !output.status.success() {
         let message = String::from_utf8_lossy(&output.stderr);
         return Err(Failure::error(format!(
-            "restore of {job}: {}",
+            "the restore of job {job} failed: {}",
             message.trim()
         )));
     }
     let report = serde_json::from_slice(&output.stdout);
-    Ok(report.with_context(|| format!("a restore of {job} printed no report"))?)
+    Ok(report.with_context(|| format!("the restore of job {job} printed no valid JSON report"))?)
 }

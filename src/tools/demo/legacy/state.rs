@@ -31,7 +31,10 @@ pub(super) enum ReplayError {
     #[error("checkpoint {id} in the event log is corrupt: its entry {resilient_id:#x} is invalid")]
     State { id: u64, resilient_id: u128 },
     /// The checkpoint has a key that `.local-keys` lacks.
-    #[error("checkpoint {id} has key {key}, but the .local-keys file does not")]
+    #[error(
+        "checkpoint {id} has state for key {key}, but the worker's .local-keys file does not \
+         list that key"
+    )]
     Key { id: u64, key: u32 },
 }
 

@@ -21,16 +21,16 @@ pub(super) struct Verdict {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Fault {
     /// A number is missing.
-    #[error("number {number} of key {key} was lost")]
+    #[error("the job's output lacks item {number} of key {key}")]
     Lost { key: u32, number: u64 },
     /// A number came more than once.
-    #[error("number {number} of key {key} came twice")]
+    #[error("the job's output has item {number} of key {key} twice")]
     Doubled { key: u32, number: u64 },
     /// All numbers came, but not in order.
-    #[error("number {number} of key {key} came out of order, after {behind}")]
+    #[error("the job's output has item {number} of key {key} out of order, after item {behind}")]
     Reordered { key: u32, number: u64, behind: u64 },
     /// The source has no such item.
-    #[error("number {number} of key {key} came, but the source never sent it")]
+    #[error("the job's output has item {number} of key {key}, which was never in its input")]
     Invented { key: u32, number: u64 },
 }
 

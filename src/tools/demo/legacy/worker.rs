@@ -104,7 +104,7 @@ pub(super) async fn run(task: Task, context: &Context) -> Result<Exit, Failure> 
             Some(why) = death.recv() => return Err(Failure::error(why)),
             line = orders.next_line() => line,
         };
-        let line = line.context("cannot read the demo's commands")?;
+        let line = line.context("cannot read the demo's commands from stdin")?;
         let Some(line) = line else {
             return Ok(Exit::Done);
         };
@@ -162,8 +162,10 @@ impl Worker {
             (files::TCP_DATA, &self.task.my_data),
         ] {
             if self.files.read(ending)? != lines(own) {
-                let message =
-                    format!("cannot listen: the .{ending} file does not hold the address {own}");
+                let message = format!(
+                    "cannot listen on {own}: the worker's .{ending} file does not contain \
+                     that address"
+                );
                 return Err(Failure::error(message));
             }
         }

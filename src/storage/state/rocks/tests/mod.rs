@@ -131,13 +131,13 @@ fn a_lost_pointer_is_not_taken_for_an_empty_store() {
     contract::crash(&state, &crashed);
     fs::remove_file(crashed.join(POINTER_NAME)).unwrap();
     let error = open(&crashed).unwrap_err().to_string();
-    assert!(error.contains("it is gone, but"), "{error}");
+    assert!(error.contains("is missing, although"), "{error}");
     // And the other way round.
     let crashed = dir.path().join("crashed-database");
     contract::crash(&state, &crashed);
     fs::remove_dir_all(crashed.join("db-1")).unwrap();
     let error = open(&crashed).unwrap_err().to_string();
-    assert!(error.contains("db-1, which is gone"), "{error}");
+    assert!(error.contains("db-1, which is missing"), "{error}");
 }
 
 #[test]

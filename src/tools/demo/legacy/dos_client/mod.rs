@@ -109,7 +109,7 @@ impl DosClient {
             () = async {
                 throttled.notified().await;
                 time::sleep(THROTTLED_FOR).await;
-            } => Ended::Lost("disconnected 2 s after back-pressure began".into()),
+            } => Ended::Lost("disconnected 2 s after a write to the server first blocked".into()),
         }
     }
 
@@ -146,7 +146,9 @@ impl DosClient {
     ) -> Ended {
         loop {
             if local < at {
-                let why = format!("the server has {at} bytes of a journal of {local} local bytes");
+                let why = format!(
+                    "the server has {at} bytes of the journal, but the local file has only {local}"
+                );
                 return Ended::Fatal(why);
             }
             if let Err(ended) = self.catch_up(writer, at, local, throttled).await {
@@ -197,7 +199,11 @@ impl DosClient {
                     *at += write.bytes.len() as u64;
                 }
                 Next::Write(write) => {
-                    let why = format!("a write at offset {} straddles offset {at}", write.offset);
+                    let why = format!(
+                        "the next write begins at offset {}, but the data sent so far ends at \
+                         offset {at}",
+                        write.offset
+                    );
                     return Err(Ended::Lost(why));
                 }
                 Next::Overflowed => return Ok(()),
@@ -263,7 +269,9 @@ pub(crate) async fn next_synced(reader: &mut (impl AsyncRead + Unpin)) -> Result
 async fn frame(reader: &mut (impl AsyncRead + Unpin)) -> Result<Vec<u8>, Ended> {
     let length = reader.read_u32().await?;
     if length > FRAME_BYTES_MAX {
-        let why = format!("a frame of {length} bytes, which the client cannot read");
+        let why = format!(
+            "the server sent a message of {length} bytes, which is too long for this client"
+        );
         return Err(Ended::Fatal(why));
     }
     let mut payload = vec![0; length as usize];
@@ -277,7 +285,7 @@ fn accepted(reply: &[u8], what: &str) -> Result<(), Ended> {
     }
     let shown = String::from_utf8_lossy(reply);
     Err(Ended::Lost(format!(
-        "the server answered {what} with {shown:?}"
+        "the server answered the request `{what}` with {shown:?} instead of `ok`"
     )))
 }
 
@@ -290,11 +298,15 @@ fn remote(list: &[u8], name: &[u8]) -> Result<Option<Remote>, Ended> {
         }
         let fields: Vec<&[u8]> = line.split(|byte| *byte == b'\t').collect();
         let [file, size, free, ..] = fields[..] else {
-            return Err(Ended::Lost("the listing has an invalid line".into()));
+            return Err(Ended::Lost(
+                "the server's list of files has an invalid line".into(),
+            ));
         };
         let size = std::str::from_utf8(size).ok().and_then(|s| s.parse().ok());
         let Some(size) = size else {
-            return Err(Ended::Lost("the listing has an invalid size".into()));
+            return Err(Ended::Lost(
+                "the server's list of files has an invalid file size".into(),
+            ));
         };
         if file == name {
             found = Some(Remote {

@@ -102,7 +102,8 @@ async fn a_server_that_has_more_than_the_worker_is_the_workers_end() {
     let stage = Stage::with(b"abc").await;
     let _server = stage.appending("An App-w.journal\t4\tno\n", 4).await;
     let why = stage.client.await.unwrap();
-    assert!(why.contains("4 bytes of a journal of 3"), "{why}");
+    let sizes = "4 bytes of the journal, but the local file has only 3";
+    assert!(why.contains(sizes), "{why}");
 }
 
 #[tokio::test]
