@@ -216,7 +216,7 @@ impl Fetch {
             let path = dir.join(&name);
             if files.iter().any(|file| name == *file.name) {
                 let there =
-                    fs::metadata(&path).map_err(|error| cannot("look at", &path, &error))?;
+                    fs::metadata(&path).map_err(|error| cannot("inspect", &path, &error))?;
                 missing = missing.saturating_sub(there.len());
             } else {
                 fs::remove_file(&path).map_err(|error| cannot("remove", &path, &error))?;

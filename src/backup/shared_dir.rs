@@ -88,7 +88,7 @@ impl SharedDir {
     }
 
     pub(super) async fn has(&self, name: &str) -> Result<bool, Error> {
-        self.call("look at", self.dir.join(name), fs::exists).await
+        self.call("inspect", self.dir.join(name), fs::exists).await
     }
 
     pub(super) async fn put(&self, folder: Folder, name: &str, data: Bytes) -> Result<(), Error> {

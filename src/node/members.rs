@@ -204,7 +204,7 @@ fn check_majority(
     let next = match status.voters().filter(is_down).count() {
         0 => "check in `dos-cluster status` whether a disk hangs, and then try again",
         down if down * 2 < status.voters().count() => {
-            "bring back the voter that is down, or remove it first"
+            "bring back the voters that are down, or remove them first"
         }
         _ => {
             "bring a missing voter back. If they are lost for good, run `dos-cluster recover` on \

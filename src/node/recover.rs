@@ -418,7 +418,7 @@ impl StoppedNode {
                 // The log may lose what the state has.
                 state::open(&dir.state_dir(), STATE_BYTES)?.flush()?;
                 // An attempt that was interrupted may have cut the log since it was kept.
-                if !fs::exists(&kept).map_err(StorageError::io("look at", &kept))? {
+                if !fs::exists(&kept).map_err(StorageError::io("inspect", &kept))? {
                     wal::link_log(&log, &kept)?;
                 }
                 wal::cut_at_damage(&log, applied)?;

@@ -240,7 +240,7 @@ impl Compaction {
         let snapshots = self.snapshots.clone();
         let bytes = task::blocking(move || snapshots.newest_bytes()).await;
         bytes.unwrap_or_else(|error| {
-            tracing::warn!(%error, "cannot look at the newest snapshot");
+            tracing::warn!(%error, "cannot inspect the newest snapshot");
             0
         })
     }

@@ -116,7 +116,7 @@ def commands() -> None:
         sh("dos-cluster logs shop/web -n 3").splitlines()
     ) == 3
     assert entries == sorted(entries, key=lambda it: int(it["unix_us"]))
-    expect("dos-cluster logs shop/none", 4, "no program shop/none")
+    expect("dos-cluster logs shop/none", 4, "no program that runs as worker shop/none")
     ask("worker stop shop/web")
     expect("dos-cluster exec shop/web -- true", 4, "it is stopped", "exec --stopped")
     assert sh("dos-cluster exec shop/web --stopped -- sh -c 'id -un; ls db'") == "shop\ndb\n"

@@ -93,7 +93,7 @@ def refusals(n1: Machine, n2: Machine) -> None:
     expect(
         deploy(),
         4,
-        "uid 1234, but 1233",
+        "uid 1234 on this host, but 1233",
         "--copy DIR",
         "cannot listen on 0.0.0.0:80",
         "--import",

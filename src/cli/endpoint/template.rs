@@ -266,6 +266,9 @@ mod tests {
         let wanted =
             "line 2: {{contrl.host}} names a role that no worker has; the placeholders are ";
         assert!(error.starts_with(wanted), "{error}");
-        assert!(error.ends_with(", of the roles control, data"), "{error}");
+        assert!(
+            error.ends_with(", where ROLE is one of control, data"),
+            "{error}"
+        );
     }
 }

@@ -273,7 +273,7 @@ fn open(file: &Path) -> Result<(Input, Option<u64>), Failure> {
     }
     let opened = fs::open(file).map_err(|error| exit::cannot("open", file, &error))?;
     let metadata = opened.metadata();
-    let metadata = metadata.map_err(|error| exit::cannot("stat", file, &error))?;
+    let metadata = metadata.map_err(|error| exit::cannot("inspect", file, &error))?;
     if metadata.is_dir() {
         return Err(Failure::usage(format!(
             "cannot append {}: it is a directory",

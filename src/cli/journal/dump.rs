@@ -262,7 +262,7 @@ impl Dump {
         let opened = fs::open(&self.file);
         let opened = opened.map_err(|error| exit::cannot("open", &self.file, &error))?;
         let metadata = opened.metadata();
-        let metadata = metadata.map_err(|error| exit::cannot("stat", &self.file, &error))?;
+        let metadata = metadata.map_err(|error| exit::cannot("inspect", &self.file, &error))?;
         let bytes = metadata.is_file().then_some(metadata.len());
         Ok((Box::new(opened), bytes))
     }

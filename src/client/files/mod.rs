@@ -449,7 +449,7 @@ fn look(path: &Path) -> Result<Option<fs::Metadata>, AccessError> {
         Err(error) => match error.kind() {
             io::ErrorKind::NotFound => Ok(None),
             io::ErrorKind::InvalidFilename => Err(AccessError::Name),
-            _ => Err(AccessError::Io("read the metadata of", error)),
+            _ => Err(AccessError::Io("inspect", error)),
         },
     }
 }

@@ -226,7 +226,7 @@ impl DirectoryLock {
             return Err(in_use(directory));
         }
         // A restore may have replaced the directory meanwhile.
-        let same = small_file::is_still(&file, path).map_err(failed("read the metadata of"))?;
+        let same = small_file::is_still(&file, path).map_err(failed("inspect"))?;
         if !same {
             return Err(ClientError::unusable(
                 directory,

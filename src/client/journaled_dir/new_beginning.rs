@@ -56,7 +56,7 @@ fn signed(number: u64) -> String {
 
 fn has(directory: &Path, name: &str) -> Result<bool, ClientError> {
     let path = directory.join(name);
-    fs::exists(&path).map_err(|e| ClientError::local("read the metadata of", path, e))
+    fs::exists(&path).map_err(|e| ClientError::local("inspect", path, e))
 }
 
 /// A locked directory, and the journal that it is opened with.

@@ -22,7 +22,7 @@ pub(super) struct Owner {
 impl Owner {
     /// Reads the owner of an existing path.
     pub(super) fn of(path: &Path) -> Result<Self, ClientError> {
-        let found = fs::metadata(path).map_err(|e| ClientError::local("look at", path, e))?;
+        let found = fs::metadata(path).map_err(|e| ClientError::local("inspect", path, e))?;
         Ok(Self {
             user: found.uid(),
             group: found.gid(),
@@ -36,7 +36,7 @@ impl Owner {
         let mut left = vec![root.to_owned()];
         while let Some(path) = left.pop() {
             let found =
-                fs::symlink_metadata(&path).map_err(|e| ClientError::local("look at", &path, e))?;
+                fs::symlink_metadata(&path).map_err(|e| ClientError::local("inspect", &path, e))?;
             let group = match found.gid() {
                 own @ 1.. if keeps_groups => own,
                 _ => self.group,
@@ -54,7 +54,7 @@ impl Owner {
     /// Changes the owner of one path, if it is root's.
     pub(super) fn give(self, path: &Path) -> Result<(), ClientError> {
         let found = fs::symlink_metadata(path);
-        let found = found.map_err(|e| ClientError::local("look at", path, e))?;
+        let found = found.map_err(|e| ClientError::local("inspect", path, e))?;
         let is_roots = found.uid() == 0;
         if !is_roots || (found.uid(), found.gid()) == (self.user, self.group) {
             return Ok(());

@@ -375,7 +375,7 @@ pub(super) fn lock_if_used(directory: &Path) -> Result<Option<DirectoryLock>, Cl
         return Ok(Some(lock));
     }
     let path = directory.join(LOCK_FILE);
-    let is_used = fs::exists(&path).map_err(|error| ClientError::local("look at", path, error))?;
+    let is_used = fs::exists(&path).map_err(|error| ClientError::local("inspect", path, error))?;
     is_used.then(|| DirectoryLock::take(directory)).transpose()
 }
 

@@ -132,7 +132,7 @@ mod tests {
         assert_eq!(streams.len(), 4 * WORKERS_MAX);
         let said = open().unwrap_err().to_string();
         assert!(
-            said.contains("too many append streams at this server: 262144"),
+            said.contains("too many append streams at this server: there are 262144"),
             "{said}"
         );
         drop(streams);

@@ -387,7 +387,7 @@ fn prepare(data_dir: &Path, manifest: &Manifest) -> Result<fs::File, BackupError
 
 /// Gives what root has made in a directory to the directory's owner, as whom the server will run.
 fn give_to_owner(dir: &Path) -> Result<(), StorageError> {
-    let owner = fs::metadata(dir).map_err(StorageError::io("look at", dir))?;
+    let owner = fs::metadata(dir).map_err(StorageError::io("inspect", dir))?;
     if owner.uid() == 0 || !rustix::process::geteuid().is_root() {
         return Ok(());
     }
@@ -398,7 +398,7 @@ fn give_to_owner(dir: &Path) -> Result<(), StorageError> {
         .filter(|top| fs::metadata(top).is_ok_and(|found| found.uid() == owner.uid()))
         .collect();
     while let Some(path) = left.pop() {
-        let found = fs::symlink_metadata(&path).map_err(StorageError::io("look at", &path))?;
+        let found = fs::symlink_metadata(&path).map_err(StorageError::io("inspect", &path))?;
         if found.uid() != owner.uid() {
             fs::give_to(&path, owner.uid(), owner.gid())
                 .map_err(StorageError::io("change the owner of", &path))?;
@@ -416,7 +416,7 @@ fn give_to_owner(dir: &Path) -> Result<(), StorageError> {
 /// # Errors
 /// `NoSpace` or `Storage`.
 pub fn check_space(dir: &Path, needed: u64) -> Result<(), BackupError> {
-    let free = fs::available_bytes(dir).map_err(StorageError::io("look at", dir))?;
+    let free = fs::available_bytes(dir).map_err(StorageError::io("inspect", dir))?;
     if free < needed {
         return Err(BackupError::NoSpace {
             path: dir.to_owned(),

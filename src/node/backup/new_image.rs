@@ -43,7 +43,7 @@ impl NewImage {
             .ancestors()
             .find(|it| it.exists())
             .unwrap_or(Path::new("."));
-        Ok(fs::available_bytes(nearest).map_err(StorageError::io("look at", nearest))?)
+        Ok(fs::available_bytes(nearest).map_err(StorageError::io("inspect", nearest))?)
     }
 
     /// Sets the length of a base that was added with an estimate.

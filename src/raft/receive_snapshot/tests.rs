@@ -69,7 +69,7 @@ async fn send(
     (name, content): (&str, &[u8]),
 ) -> Result<Option<Received>, Status> {
     let manifest = manifest(id, vec![file(name, content)]);
-    receiver.wanted(manifest.clone()).await?;
+    let is_wanted = !receiver.wanted(manifest.clone()).await?.is_empty();
     let chunk = pb::SnapshotChunk {
         manifest: None,
         file: name.to_owned(),
@@ -77,7 +77,7 @@ async fn send(
         data: Bytes::copy_from_slice(content),
         crc32c: crc32c::crc32c(content),
     };
-    let chunks = futures::stream::iter([Ok(chunk)]);
+    let chunks = futures::stream::iter(is_wanted.then_some(Ok(chunk)));
     receiver.receive(&manifest, meta, chunks).await
 }
 

@@ -301,6 +301,8 @@ async fn a_state_that_was_lost_comes_back_from_the_snapshot_which_stays() {
     apply(&mut state, vec![blank(1, 0), membership(1, 1)]).await;
     build(&mut state).await;
     drop(state);
+    crate::env::fs::remove_dir_all(dir.path().join("state")).unwrap();
+
     let mut state = open_state(dir.path(), memory(dir.path()));
     assert_eq!(state.applied_state().await.unwrap().0, None);
     let current = state.get_current_snapshot().await.unwrap().unwrap();

@@ -267,7 +267,7 @@ impl Rollback {
         if let Err(mut failure) = rollout.await_old().await {
             failure.message += &rollout.last_output().await;
             return Err(unfinished(failure)
-                .before("the previous version and its files are back, but")
+                .after("the previous version and its files are back nevertheless")
                 .try_next(
                     "to undo this rollback and get the discarded writes back, first find the \
                      replaced entry with --history, then use --rollback --to ENTRY",

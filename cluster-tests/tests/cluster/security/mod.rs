@@ -142,7 +142,7 @@ async fn each_role_does_its_work_and_is_told_which_role_the_rest_needs() {
     }
     let all = run_as(&cluster, &w1, "restore --job orders --all --to all")
         .await
-        .exits_with(4, &["writer of orders or admin"]);
+        .exits_with(4, &["the role `writer` for all of orders"]);
     assert!(!all.stderr.contains("taken over"), "{}", all.stderr);
     for line in ["status", "job list", "journal append orders/w1/log"] {
         let _ = run_as(&cluster, "", line)

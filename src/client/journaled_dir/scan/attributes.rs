@@ -81,7 +81,7 @@ pub(in crate::client) fn apply(directory: &Path) -> Result<Vec<u8>, ClientError>
             {
                 continue;
             }
-            Err(error) => return Err(ClientError::local("read the metadata of", path, error)),
+            Err(error) => return Err(ClientError::local("inspect", path, error)),
         }
         modes.push((path, mode));
     }

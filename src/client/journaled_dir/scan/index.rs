@@ -264,6 +264,6 @@ fn is_sign_of_change(error: &io::Error) -> bool {
 fn lock_inode(root: &Path) -> Result<(u64, u64), ClientError> {
     let path = root.join(LOCK_FILE);
     let found = std::fs::symlink_metadata(&path);
-    let found = found.map_err(|error| ClientError::local("read the metadata of", path, error))?;
+    let found = found.map_err(|error| ClientError::local("inspect", path, error))?;
     Ok(Stamp::of(&found).inode)
 }

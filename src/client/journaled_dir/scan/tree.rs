@@ -174,8 +174,8 @@ struct Owners([u32; 2]);
 
 impl Owners {
     fn of(root: &Path) -> Result<Self, ClientError> {
-        let found = fs::metadata(root)
-            .map_err(|error| ClientError::local("read the metadata of", root, error))?;
+        let found =
+            fs::metadata(root).map_err(|error| ClientError::local("inspect", root, error))?;
         Ok(Self([rustix::process::geteuid().as_raw(), found.uid()]))
     }
 

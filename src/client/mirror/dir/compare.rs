@@ -84,7 +84,7 @@ impl FileMirror {
         file: &Arc<File>,
         sent: &Sent,
     ) -> Result<(), MirrorFault> {
-        let failed = |error| ClientError::local("read the metadata of", &self.path, error);
+        let failed = |error| ClientError::local("inspect", &self.path, error);
         let seen = Seen::of(&file.metadata().map_err(failed)?);
         self.recheck.saw(seen);
         if self.recheck.is_due() {

@@ -287,7 +287,7 @@ impl FileMirror {
         }
         let opened = fs::open(&self.path).map_err(failed("open"));
         let opened = opened.and_then(|file| {
-            let metadata = file.metadata().map_err(failed("look at"))?;
+            let metadata = file.metadata().map_err(failed("inspect"))?;
             Ok((file, Seen::of(&metadata)))
         });
         match opened {
@@ -403,7 +403,7 @@ impl FileMirror {
         let seen = match task::blocking(move || fs::metadata(&path)).await {
             Ok(metadata) => Seen::of(&metadata),
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(self.replaced()),
-            Err(error) => return Err(ClientError::local("look at", &self.path, error).into()),
+            Err(error) => return Err(ClientError::local("inspect", &self.path, error).into()),
         };
         if Some(seen.id) != self.id {
             return Err(self.replaced());

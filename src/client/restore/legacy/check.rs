@@ -124,7 +124,7 @@ fn missing(family: &Family, files: &Path, suffixes: &[&str]) -> Result<Vec<Strin
     for suffix in suffixes {
         let name = family.file(suffix);
         let path = files.join(&name);
-        if !fs::exists(&path).map_err(|e| ClientError::local("look at", &path, e))? {
+        if !fs::exists(&path).map_err(|e| ClientError::local("inspect", &path, e))? {
             missing.push(name);
         }
     }

@@ -61,6 +61,6 @@ pub(super) fn places(path: &Path, number: u64) -> Result<Vec<u64>, ClientError> 
 fn length(path: &Path, file: &File) -> Result<u64, ClientError> {
     let found = file.metadata();
     Ok(found
-        .map_err(|e| ClientError::local("look at", path, e))?
+        .map_err(|e| ClientError::local("inspect", path, e))?
         .len())
 }

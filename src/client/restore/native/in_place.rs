@@ -188,7 +188,7 @@ fn other_entries(directory: &Path) -> Result<Vec<OsString>, ClientError> {
 }
 
 fn exists(path: &Path) -> Result<bool, ClientError> {
-    fs::exists(path).map_err(|e| ClientError::local("look at", path, e))
+    fs::exists(path).map_err(|e| ClientError::local("inspect", path, e))
 }
 
 fn rename(from: &Path, to: &Path) -> Result<(), ClientError> {

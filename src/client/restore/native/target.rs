@@ -245,7 +245,7 @@ impl TargetDir {
         match fs::symlink_metadata(&self.directory) {
             Ok(_) => Ok(true),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-            Err(error) => Err(ClientError::local("look at", &self.directory, error)),
+            Err(error) => Err(ClientError::local("inspect", &self.directory, error)),
         }
     }
 
@@ -280,7 +280,7 @@ impl TargetDir {
             self.take_lock()?;
         }
         let found = fs::symlink_metadata(&self.directory)
-            .map_err(|e| ClientError::local("look at", &self.directory, e))?;
+            .map_err(|e| ClientError::local("inspect", &self.directory, e))?;
         if !found.is_dir() {
             return Err(self.refuse("it is not a directory", "choose another directory"));
         }
@@ -304,7 +304,7 @@ impl TargetDir {
             return Err(self.refuse(&why, "unmount that, or choose another directory"));
         }
         let parent = fs::metadata(&self.parent);
-        let parent = parent.map_err(|e| ClientError::local("look at", &self.parent, e))?;
+        let parent = parent.map_err(|e| ClientError::local("inspect", &self.parent, e))?;
         let is_volume = !mounted.is_empty()
             || parent.dev() != found.dev()
             || fs::exists(&real.join(in_place::LOST_AND_FOUND)).unwrap_or_default();
@@ -454,7 +454,7 @@ fn swap(new: &Path, target: &Path, old: &Path) -> Result<bool, ClientError> {
     let Err(error) = fs::move_tree(new, target) else {
         return Ok(true);
     };
-    let exists = fs::exists(target).map_err(|e| ClientError::local("look at", target, e))?;
+    let exists = fs::exists(target).map_err(|e| ClientError::local("inspect", target, e))?;
     if !exists {
         return Err(ClientError::local("rename", new, error));
     }

@@ -33,7 +33,7 @@ pub(super) fn ask(directory: &Path, state: &str) -> Result<String, ClientError> 
 /// Whether the operator wants this state replaced. Removes a consent to any other.
 pub(super) fn is_given(directory: &Path, state: &str) -> Result<bool, ClientError> {
     let path = directory.join(ADOPT_FILE);
-    if !fs::exists(&path).map_err(|e| ClientError::local("look at", path, e))? {
+    if !fs::exists(&path).map_err(|e| ClientError::local("inspect", path, e))? {
         return Ok(false);
     }
     if has_text(directory, REFUSED_FILE, state) {
