@@ -381,7 +381,7 @@ fn open_image(
         }
         Err(error) => Err(io::Error::other(format!(
             "the Raft snapshot {dir} is corrupt: {error}. This node cannot start without it, \
-             because its log no longer has all the entries that its database lacks. First remove \
+             because its log no longer has all the entries that its database lacks: first remove \
              this member with `dos-cluster member remove`, then join it again with an empty data \
              directory"
         ))),

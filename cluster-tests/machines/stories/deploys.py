@@ -103,7 +103,7 @@ def refusals(n1: Machine, n2: Machine) -> None:
     n2.firewall("")
     for flag in "--take-over", "--host-name one", "--workdir here":
         expect(deploy(f"{flag} -- true"), 2, flag.split()[0])
-    expect(deploy("-- echo \"$(printf '\\377')\""), 2, "only UTF-8")
+    expect(deploy("-- echo \"$(printf '\\377')\""), 2, "is not UTF-8")
 
 
 def bad_lines(hosts: list[Machine]) -> None:

@@ -219,7 +219,7 @@ for n in itertools.count(): mapped[:8] = mapped[-8:] = n.to_bytes(8, "big")"""
             ("latest", lambda it: it.symlink_to("elsewhere"), "symbolic link"),
             ("pipe", os.mkfifo, "named pipe"),
             ("out", Path.touch, "a journal"),
-            (".dos-attributes", Path.touch, "reserved"),
+            (".dos-attributes", Path.touch, "reserves"),
         ]
         for name, make, why in cases:
             make(top / name)
@@ -258,7 +258,7 @@ for n in itertools.count(): mapped[:8] = mapped[-8:] = n.to_bytes(8, "big")"""
         shutil.rmtree(worker.directory / "out")
         self.assertRaisesRegex(ValueError, "has or had", worker.open_journal, "out")
         self.assertRaisesRegex(
-            ValueError, "reserved", worker.write, ".dos-attributes", b""
+            ValueError, "reserves", worker.write, ".dos-attributes", b""
         )
 
     def test_a_deleted_directory_is_not_saved_as_an_empty_one(self) -> None:

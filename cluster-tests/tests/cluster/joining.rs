@@ -122,7 +122,7 @@ async fn a_voter_is_not_removed_when_that_would_end_the_majority() {
     })
     .await;
     let output = cluster.cli(&["member", "remove", &alive_name]).await;
-    let _ = output.exits_with(4, &["no majority", &dead_name, "remove it first"]);
+    let _ = output.exits_with(4, &["no majority", &dead_name, "remove them first"]);
 
     phase("the dead one can be removed, and the others go on");
     let output = cluster.cli(&["member", "remove", &dead_name]).await.done();

@@ -88,7 +88,8 @@ async fn a_wiped_node_is_refused_with_the_cure_and_its_replacement_joins_under_l
     let output = cluster.cli(&["join", cluster.nodes[lost].address()]).await;
     let output = output.exits_with(4, &[cluster.nodes[lost].address(), &cure]);
     assert!(
-        !output.stderr.contains("may have been carried out"),
+        !output.stderr.contains("may have been carried out")
+            && !output.stderr.contains("may have taken effect"),
         "{output:?}"
     );
 

@@ -173,7 +173,7 @@ mod tests {
             ]
         };
         let failure = env(&two("j/w-2", "j/w.2").into()).unwrap_err();
-        for word in ["j/w-2 a and j/w.2 a", "DOS_ENDPOINT_W_2_A"] {
+        for word in ["role a of j/w-2 and role a of j/w.2", "DOS_ENDPOINT_W_2_A"] {
             assert!(failure.message.contains(word), "{failure:?}");
         }
         assert!(env(&two("j/w2", "j/w_2").into()).is_ok());
@@ -184,7 +184,7 @@ mod tests {
         ];
         let failure = env(&split.into()).unwrap_err();
         assert!(
-            failure.message.contains("j/w a_b and j/w_a b"),
+            failure.message.contains("a_b of j/w and role b of j/w_a"),
             "{failure:?}"
         );
     }

@@ -442,7 +442,7 @@ impl SnapshotReceiver {
 
 /// The answer to a sender whose image is no longer the one that is received.
 fn superseded() -> Status {
-    Status::unavailable("the transfer of a newer Raft snapshot has replaced this transfer")
+    Status::unavailable("the transfer of another Raft snapshot has replaced this transfer")
 }
 
 /// Why a received image is not handed to Raft.

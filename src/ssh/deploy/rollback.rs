@@ -264,14 +264,14 @@ impl Rollback {
                     .after("the program may still be stopped")
                     .try_next("the same command, which finishes the rollback")
             })?;
-        if let Err(mut failure) = rollout.await_old().await {
+        if let Err(failure) = rollout.await_old().await {
+            let mut failure =
+                failure.after("the previous version and its files are back nevertheless");
             failure.message += &rollout.last_output().await;
-            return Err(unfinished(failure)
-                .after("the previous version and its files are back nevertheless")
-                .try_next(
-                    "to undo this rollback and get the discarded writes back, first find the \
-                     replaced entry with --history, then use --rollback --to ENTRY",
-                ));
+            return Err(unfinished(failure).try_next(
+                "to undo this rollback and get the discarded writes back, first find the \
+                 replaced entry with --history, then use --rollback --to ENTRY",
+            ));
         }
         if !matches!(self.plan, RollbackPlan::UpdateHosts(_)) {
             client

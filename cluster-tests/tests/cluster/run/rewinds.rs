@@ -201,7 +201,7 @@ async fn thinned_history_gives_earlier_copies_and_only_exact_rewinds() {
     a.fails(
         &format!("$BIN worker rewind shop/db --yes --at {three}"),
         4,
-        &["no longer kept", "before it is pos:", "after it pos:"],
+        &["no longer kept", "before it is pos:", "after it is pos:"],
     )
     .await;
     assert!(

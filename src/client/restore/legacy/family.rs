@@ -53,8 +53,8 @@ fn incomplete(listed: &Listed, worker: &WorkerRef) -> Option<String> {
     let remove = remove_command(&worker.journal(has.clone()));
     Some(format!(
         "its journal {has} shows that it is a legacy worker, but its {lacks} is not in the \
-         cluster, so the worker could not start. Remove the remaining journal ({remove}), and \
-         start the worker from scratch in a directory without its files. If it is not a legacy \
+         cluster, so the worker could not start: remove the remaining journal ({remove}), and \
+         start the worker from scratch in a directory without its files; if it is not a legacy \
          worker, restore it with --native"
     ))
 }
@@ -93,7 +93,7 @@ impl Family {
                 (None, None) => Ok(None),
                 (Some(_), _) => Err(bad(format!("{only}; leave out --prefix"))),
                 (None, Some(_)) => Err(bad(format!(
-                    "{only}. Restore it without addresses, and then set them with `dos-cluster \
+                    "{only}; restore it without addresses, and then set them with `dos-cluster \
                      endpoint set`"
                 ))),
             };

@@ -38,7 +38,7 @@ pub(in crate::client::restore) async fn refuse_lone_cut(
                 why: format!(
                     "it is a legacy worker that has completed checkpoint {completed}. Any other \
                      running workers of the job will return to {completed}, and this worker would \
-                     exit because it lacks that checkpoint. Restore it with `--at latest`. If the \
+                     exit because it lacks that checkpoint. Restore it with `--at latest`; if the \
                      whole job is lost, kill all of its workers and restore them together, with \
                      `dos-cluster restore --job {job} --all --to DIR`"
                 ),

@@ -266,7 +266,7 @@ async fn check_line(
                     why: format!(
                         "the recovery line still waits for {name}, although Wallaroo's initializer \
                          no longer lists it as a worker. The other workers have reached checkpoint \
-                         {reached}, and would lose that progress. Run {cure}{or}"
+                         {reached}, and would lose that progress: run {cure}{or}"
                     ),
                 });
             }

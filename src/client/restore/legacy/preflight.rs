@@ -101,7 +101,7 @@ async fn refuse_reuse(
             why: format!(
                 "the job would return to checkpoint {complete}, but the event log of {holder} \
                  already has checkpoint {number}. The job could then reuse checkpoint numbers, \
-                 and load the wrong state at a later restart. First kill all workers of the job, \
+                 and load the wrong state at a later restart: first kill all workers of the job, \
                  then restore them together with `dos-cluster restore --job {job} --all --to DIR`"
             ),
         })
