@@ -139,7 +139,7 @@ async fn try_adopt(
         .bootstrap(&candidate.peer_address)
         .ok_or_else(|| {
             peer(format!(
-                "its peer address, {:?}, is not a host:port",
+                "its address for other servers, {:?}, is not of the form HOST:PORT",
                 candidate.peer_address
             ))
         })?;

@@ -48,7 +48,7 @@ pub(super) struct TemplateError {
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum Fault {
-    #[error("{{{{{rest} is not closed with }}}}")]
+    #[error("the placeholder `{{{{{rest}` has no closing `}}}}`")]
     Unclosed { rest: String },
     #[error("{{{{{name}}}}} is not a placeholder")]
     Unknown { name: String },
@@ -243,8 +243,14 @@ mod tests {
     fn a_placeholder_that_is_not_closed_or_that_nobody_could_fill_is_an_error() {
         let known = "; the placeholders are {{job}}, {{worker}}, {{generation}}, {{ROLE}}, {{ROLE.host}} and {{ROLE.port}}";
         let table = [
-            ("a\nb {{worker\n", "line 2: {{worker is not closed with }}"),
-            ("{{worker }\n}}", "line 1: {{worker } is not closed with }}"),
+            (
+                "a\nb {{worker\n",
+                "line 2: the placeholder `{{worker` has no closing `}}`",
+            ),
+            (
+                "{{worker }\n}}",
+                "line 1: the placeholder `{{worker }` has no closing `}}`",
+            ),
             ("{{Worker}}", "line 1: {{Worker}} is not a placeholder"),
             (
                 "\n\n{{ control.hots }}",

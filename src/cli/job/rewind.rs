@@ -273,8 +273,7 @@ impl Attempt<'_> {
                 "bring each removed worker back with `dos-cluster run`, then repeat this command",
             )
             .try_next(format!(
-                "or rewind the remaining workers one by one: dos-cluster worker rewind JOB/WORKER \
-                 --at {when}"
+                "dos-cluster worker rewind JOB/WORKER --at {when}, for each remaining worker instead"
             )));
         }
         Ok(when)

@@ -96,7 +96,7 @@ pub(crate) fn is_plain() -> bool {
 
 /// From now on a slow reader of stderr does not delay the process.
 pub(crate) fn never_block() -> Result<(), Failure> {
-    queue::start().map_err(|error| Failure::error(format!("cannot log: {error}")))
+    queue::start().map_err(|error| Failure::error(format!("cannot set up logging: {error}")))
 }
 
 /// Starts to log the events of `tracing`.
@@ -131,7 +131,7 @@ pub(crate) fn start(directives: &str) -> Result<(), Failure> {
     } else {
         log.try_init()
     };
-    set.map_err(|error| Failure::error(format!("cannot log: {error}")))
+    set.map_err(|error| Failure::error(format!("cannot set up logging: {error}")))
 }
 
 /// For a command without a log: shows the warnings of one `target` like its own.
@@ -149,7 +149,7 @@ pub(crate) fn show_warnings(target: &str, output: Output) -> Result<(), Failure>
         .with(only)
         .with(Warnings(output))
         .try_init();
-    set.map_err(|error| Failure::error(format!("cannot log: {error}")))
+    set.map_err(|error| Failure::error(format!("cannot set up logging: {error}")))
 }
 
 /// Writes a message, whatever the filter is: as `text`, or as the `object` that `-o json` asks for. A log in JSON has both.

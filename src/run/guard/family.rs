@@ -62,7 +62,9 @@ impl<'a> Family<'a> {
     pub(super) fn keep_frozen(&mut self) -> bool {
         let kept = match &mut self.frozen {
             Some(frozen) => frozen.check(),
-            None if self.exited.is_some() => Err("its main process has exited".into()),
+            None if self.exited.is_some() => {
+                Err("its main process has exited, and left other processes behind".into())
+            }
             None if processes::is_stopped(self.main) => Err(
                 "another process has stopped the program with a signal, and could resume it \
                      at any time"
@@ -71,7 +73,9 @@ impl<'a> Family<'a> {
             None => Frozen::freeze().map(|frozen| self.frozen = Some(frozen)),
         };
         kept.inspect_err(|why| {
-            (self.note)(&format!("killing the program, which has no lease: {why}"))
+            (self.note)(&format!(
+                "killing the program, which has no lease and cannot be frozen: {why}"
+            ))
         })
         .is_ok()
     }

@@ -470,7 +470,10 @@ mod tests {
         assert_eq!(behind(id(6), &[4, 7]), None);
         assert_eq!(behind(None, &[0, 7]), None);
         let lost = behind(id(3), &[4, 7]).unwrap();
-        assert!(lost.contains("had 4") && lost.contains("0:3"), "{lost}");
+        assert!(
+            lost.contains("had checkpoint 4") && lost.contains("0:3"),
+            "{lost}"
+        );
         let lost = behind(None, &[4, 7]).unwrap();
         assert!(lost.contains("nothing was restored"), "{lost}");
     }
