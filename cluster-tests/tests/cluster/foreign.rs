@@ -85,7 +85,7 @@ async fn a_vote_that_is_not_meant_for_this_node_or_not_from_a_member_is_refused_
     let table: [(Wrong, &str); 6] = [
         (|h| h.group = 1, "this node has no Raft group 1"),
         (|h| h.to = h.from, "an address in the membership is wrong"),
-        (|h| h.to = 99, "not n99"),
+        (|h| h.to = 99, "a message for n99"),
         (
             |h| h.from_incarnation ^= 1,
             "has another data directory than",

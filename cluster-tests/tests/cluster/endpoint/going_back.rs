@@ -170,7 +170,10 @@ async fn a_follower_never_continues_one_history_with_another() {
         append(&other).await;
         follower.signal(Signal::CONT);
         let (code, said) = follower.ended().await;
-        assert!(code == Some(1) && said.contains("cut"), "{code:?}: {said}");
+        assert!(
+            code == Some(1) && said.contains("shortened or replaced"),
+            "{code:?}: {said}"
+        );
         assert_eq!(std::fs::read_to_string(&followed).unwrap(), printed);
     }
     cluster.finish().await;

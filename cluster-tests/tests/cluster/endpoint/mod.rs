@@ -492,7 +492,7 @@ async fn endpoints_are_written_for_other_programs_all_at_once_and_only_when_they
     let wrong = cluster.dir().join("wrong");
     let format = format!("template={}", wrong.display());
     for (text, word) in [
-        ("a\n{{worker\n", "line 2: {{worker is not closed"),
+        ("a\n{{worker\n", "line 2: the placeholder `{{worker` has no"),
         ("{{Worker}}", "line 1: {{Worker}} is not a placeholder"),
         ("{{nope}}", "where ROLE is one of control, data"),
     ] {

@@ -66,7 +66,10 @@ async fn a_certificate_that_cannot_work_is_explained_at_the_start() {
         certs.node(name)
     };
     let cases: [(PathBuf, &[&str]); 11] = [
-        (certs.node("node1"), &["\"node1\"", "needs \"n9.example\""]),
+        (
+            certs.node("node1"),
+            &["\"node1\"", "not for \"n9.example\""],
+        ),
         (
             changed(
                 "a",

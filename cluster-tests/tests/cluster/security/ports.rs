@@ -163,7 +163,7 @@ async fn beyond_loopback_names_are_checked_and_pages_need_a_viewer() {
     .await;
     node.expect(
         &format!("{admin} --endpoints other.example job list"),
-        "needs \"other.example\"",
+        "not for \"other.example\"",
     )
     .await;
     for command in [
