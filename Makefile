@@ -151,9 +151,12 @@ sim-in-advance: python
 # The tests with much load get the optimised program: users run that one, and it needs less than half the CPU time.
 test-release: export DOS_TEST_PROGRAM = $(CARGO_TARGET_DIR)/release/dos-cluster
 test-release: python ## run the slowest tests, before a release
-	@$(RUNNER) parts release release-tools jepsen-short release-lanes heavy recipes kubernetes-test $(patsubst %,upgrade-from-%,$(filter-out $(LAST_RELEASE),$(RELEASES)))
+	@$(RUNNER) parts release-builds jepsen-short release-lanes heavy recipes kubernetes-test $(patsubst %,upgrade-from-%,$(filter-out $(LAST_RELEASE),$(RELEASES)))
 
-release-tools: build programs $(CARGO_DEB) $(RELEASED)-$(LAST_RELEASE)/dos-cluster
+# The optimised build leaves a core idle, which builds the older releases.
+release-builds:
+	@$(RUNNER) lanes release release-tools
+release-tools: build programs $(CARGO_DEB) $(RELEASED_PROGRAMS)
 release-lanes: runner
 	@$(RUNNER) lanes machines-release power-cuts-all job-model-soak 'python-package-git install-test features doc-all sim-soak'
 

@@ -61,6 +61,7 @@ trap 'clean_up; rm -rf "$work"' EXIT
 trap 'exit 130' INT TERM
 strip -o "$work/dos-cluster" "$program"
 
+failed=
 for story in "$@"; do
 	image=$clean-hosts
 	if [[ $story = recipe_* ]]; then
@@ -71,6 +72,8 @@ for story in "$@"; do
 	mkdir "$work/story" && cd "$work/story"
 	env -i PATH="$work:$PATH:/usr/sbin" HOME="$PWD" PYTHONPATH="$here/../python" DOS_TEST_IMAGE="$image" DOS_TEST_CGROUPS="${cgroups[*]}" \
 		DOS_TEST_RELEASED="${DOS_TEST_RELEASED:-}" DOS_TEST_PACKAGE="${DOS_TEST_PACKAGE:-}" DOS_TEST_SERVERS="${DOS_TEST_SERVERS:-}" \
-		timeout --verbose --foreground --signal=KILL 15m unshare --net --pid --kill-child --mount-proc python3 -B "$here/story.py" "$story"
+		timeout --verbose --foreground --signal=KILL 15m unshare --net --pid --kill-child --mount-proc python3 -B "$here/story.py" "$story" ||
+		failed="$failed $story"
 	cd "$here" && clean_up
 done
+[ -z "$failed" ] || { echo "these stories have failed:$failed" >&2 && exit 1; }

@@ -92,6 +92,10 @@ def failed_deploy(of_first: set[str]) -> None:
     check(1, of_first)
 
 
+def are_outdated() -> list[bool]:
+    return [it["outdated"] for it in ask("worker show shop/web")["standbys"]]
+
+
 def lost_host(n1: Machine, n2: Machine, kept: set[str]) -> set[str]:
     say("a host is down during a rollback, which is then repeated for it")
     release(4)
@@ -103,11 +107,13 @@ def lost_host(n1: Machine, n2: Machine, kept: set[str]) -> set[str]:
     kept = kept | order(61)
 
     down.boot()
-    wait_until("it is back", lambda: [it["outdated"] for it in ask("worker show shop/web")["standbys"]] == [True])
+    wait_until("it is back", lambda: are_outdated() == [True])
     pid = up.pid(UNIT)
     check_copy(expect(ROLLBACK, 0), discarded)
     assert up.pid(UNIT) == pid
-    assert [it["outdated"] for it in ask("worker show shop/web")["standbys"]] == [False]
+    # A late report of the replaced `run` keeps it listed until the servers drop it for its silence.
+    assert False in are_outdated()
+    wait_until("only the new standby is listed", lambda: are_outdated() == [False])
     expect(ROLLBACK, 4, "already")
     ask("worker switchover shop/web")
     check(1, kept)
