@@ -310,13 +310,6 @@ impl Backup {
 impl Verb {
     async fn run(self, opener: Opener<'_>) -> Result<Exit, Failure> {
         let context = opener.context;
-        let no_archive = |dir: PathBuf| {
-            Failure::usage(format!(
-                "{} holds no archive; this command needs an archive's directory or \
-                 s3://BUCKET/PREFIX",
-                dir.display()
-            ))
-        };
         match self {
             Verb::Keygen { file } => keygen(context, &file)?,
             Verb::Create { target } => Box::pin(create(&opener, target)).await?,
@@ -336,7 +329,7 @@ impl Verb {
             Verb::List { address } => match opener.open(address, None).await? {
                 Opened::Archive(archive) => archive.list().await?,
                 Opened::Bucket(bucket) => summary::list(context, &bucket).await?,
-                Opened::Directory(dir) => return Err(no_archive(dir)),
+                Opened::Directory(dir) => return Err(no_archive(&dir)),
             },
             Verb::Prune {
                 address,
@@ -348,7 +341,7 @@ impl Verb {
                 Opened::Bucket(bucket) => {
                     prune::backups(context, &bucket, keep, discard_removed, dry_run).await?
                 }
-                Opened::Directory(dir) => return Err(no_archive(dir)),
+                Opened::Directory(dir) => return Err(no_archive(&dir)),
             },
             Verb::Restore {
                 from,
@@ -380,6 +373,13 @@ impl Verb {
         }
         Ok(Exit::Done)
     }
+}
+
+fn no_archive(dir: &Path) -> Failure {
+    Failure::usage(format!(
+        "{} holds no archive; this command needs an archive's directory or s3://BUCKET/PREFIX",
+        dir.display()
+    ))
 }
 
 fn keygen(context: &Context, file: &Path) -> Result<(), Failure> {
