@@ -1,6 +1,7 @@
 //! One turn as the holder: from the promotion of the copy until the program is gone and all that it wrote is durable.
 
 use std::{
+    path::Path,
     pin::pin,
     sync::{
         Arc,
@@ -25,6 +26,7 @@ use crate::{
     env::{
         fs,
         sync::Mutex,
+        task,
         time::{self, Instant},
     },
     pb::ProgramStage,
@@ -94,6 +96,14 @@ pub(super) struct Serving {
     is_unmounted: Arc<AtomicBool>,
 }
 
+/// The working directory may be inside the mount, so it cannot be checked before mounting.
+fn check_workdir(workdir: Option<&Path>) -> Result<(), ClientError> {
+    if let Some(path) = workdir {
+        fs::metadata(path).map_err(|e| ClientError::local("enter the --workdir", path, e))?;
+    }
+    Ok(())
+}
+
 impl Supervisor<'_> {
     /// Returns the program's exit code and the volume, in which all is durable.
     pub(super) async fn hold(
@@ -113,7 +123,7 @@ impl Supervisor<'_> {
     async fn run_program(&mut self, volume: Volume, held: &Held) -> Result<(u8, Volume), Ended> {
         let (run, host) = (self.run, self.host);
         let journal = volume.journal().clone();
-        let (serving, mut program) = self.start(volume, held)?;
+        let (serving, mut program) = self.start(volume, held).await?;
         self.outage_since = None;
         let connections = self.ports.lead_to_program(serving.gate.clone());
         host.status
@@ -180,7 +190,11 @@ impl Supervisor<'_> {
     }
 
     /// Mounts the volume, and starts the program.
-    fn start(&mut self, volume: Volume, held: &Held) -> Result<(Serving, Program), ClientError> {
+    async fn start(
+        &mut self,
+        volume: Volume,
+        held: &Held,
+    ) -> Result<(Serving, Program), ClientError> {
         let (run, host) = (self.run, self.host);
         run.variables.reload();
         let kill = run
@@ -192,11 +206,21 @@ impl Supervisor<'_> {
             .map_err(|e| ClientError::local("write to", self.directory.own(), e))?;
         self.find_pending_kill()?;
         let serving = self.mount(volume, held)?;
-        if let Some(path) = &run.workdir {
-            fs::metadata(path).map_err(|e| ClientError::local("enter", path, e))?;
-        }
-        let program = Program::start(run, host, held, kill, self.workdir.as_deref());
-        let program = program.map_err(|e| ClientError::local("start", &run.command[0], e))?;
+
+        let program = check_workdir(run.workdir.as_deref()).and_then(|()| {
+            Program::start(run, host, held, kill, self.workdir.as_deref())
+                .map_err(|e| ClientError::local("start", &run.command[0], e))
+        });
+        let program = match program {
+            Ok(program) => program,
+            Err(error) => {
+                // The running volume locks the local copy, which is synced before `run` exits.
+                let live = serving.live;
+                task::blocking(move || live.stop()).await;
+                return Err(error);
+            }
+        };
+
         self.commands.admit(Turn {
             guard: program.guard(),
             is_maintenance: false,

@@ -5,6 +5,20 @@ use dos_cluster_tests::{ClusterOptions, TestCluster, phase};
 use super::site::{self, Host, two_hosts};
 
 #[tokio::test]
+async fn a_program_that_cannot_start_leaves_the_copy_synced() {
+    let Some((cluster, a, _b)) = two_hosts().await else {
+        return;
+    };
+
+    let said = a.sh("! $RUN --workdir /nowhere -- true 2>&1").await;
+    assert!(said.contains("--workdir /nowhere"), "{said}");
+    assert!(!said.contains("was not synced"), "{said}");
+
+    a.sh("$RUN -- true").await;
+    cluster.finish().await;
+}
+
+#[tokio::test]
 async fn a_mistake_costs_nothing() {
     let Some((cluster, a, b)) = two_hosts().await else {
         return;
