@@ -1,7 +1,7 @@
 //! The list of checks. Each looks at the report, and adds facts and steps to its finding; without facts there is none.
 
 use super::{
-    DiskRow, Finding, NodeRow, Report,
+    Finding, NodeRow, Report,
     Severity::{self, Critical, Note, Warning},
     Step, archive, job_space,
     report::Backups,
@@ -303,8 +303,17 @@ fn member_behind(report: &Report, found: &mut Finding) {
 
 fn disk_space(report: &Report, found: &mut Finding) {
     for node in &report.nodes {
-        if let Some(warning) = node.disk.as_ref().and_then(DiskRow::warning) {
-            found.fact(format!("{}: {warning}", node.named()));
+        let Some(disk) = &node.disk else { continue };
+        let Some(warning) = disk.warning() else {
+            continue;
+        };
+        found.fact(format!("{}: {warning}", node.named()));
+        if disk.is_filled_by_others() {
+            found.advise(format!(
+                "first look for other files on the disk of {}: the server's data takes only {}",
+                node.name(),
+                ByteSize(disk.used_bytes)
+            ));
         }
     }
     let is_short = !found.facts.is_empty();

@@ -153,6 +153,12 @@ impl DiskRow {
         })
     }
 
+    /// Whether the data directory takes less than a tenth of the disk's used space.
+    pub(super) fn is_filled_by_others(&self) -> bool {
+        let taken_bytes = self.size_bytes.saturating_sub(self.free_bytes);
+        self.shortage.is_none() && self.used_bytes < taken_bytes / 10
+    }
+
     /// What somebody should know of it: "its disk is nearly full: ..."; `None` if there is plenty of room.
     pub(crate) fn warning(&self) -> Option<String> {
         let room = format!(

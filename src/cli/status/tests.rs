@@ -310,6 +310,32 @@ fn a_disk_is_told_of_before_it_is_full_with_the_job_that_holds_most() {
 }
 
 #[test]
+fn other_files_on_a_short_disk_are_named_before_any_deletion() {
+    let first_step = |used_bytes| {
+        let (address, answer) = node(1, pb::NodeState::Leader);
+        let disk = pb::DiskRoom {
+            band: pb::DiskBand::Low.into(),
+            free_bytes: 1 << 30,
+            size_bytes: 100 << 30,
+            used_bytes,
+            ..pb::DiskRoom::default()
+        };
+        let status = pb::StatusResponse {
+            disk: Some(disk),
+            ..answer.unwrap()
+        };
+        let report = Report::of::<String>(&[(address, Ok(status))]);
+        let found = crate::health::findings(&report)
+            .into_iter()
+            .find(|it| it.check == "disk_space");
+        found.unwrap().steps.remove(0).advice
+    };
+
+    assert!(first_step(28_000).contains("other files on the disk of n1"));
+    assert!(first_step(90 << 30).contains("enlarge the disk"));
+}
+
+#[test]
 fn a_cluster_whose_members_have_all_moved_is_told_of_the_way_back() {
     let moved = (1..=3).map(|id| {
         let (_, answer) = node(id, pb::NodeState::Candidate);
