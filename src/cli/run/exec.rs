@@ -20,6 +20,16 @@ use crate::{
     ssh::remote,
 };
 
+/// A worker's name needs a cluster with ssh access, which `dev` and many hosts lack.
+fn suggest_dir(failure: Failure) -> Failure {
+    match failure.exit {
+        Exit::Usage => {
+            failure.try_next("dos-cluster exec --dir DIR -- COMMAND, on the program's host")
+        }
+        _ => failure,
+    }
+}
+
 /// Run a command in the directory of a running program
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("place").args(["worker", "dir", "through_ssh"]).required(true))]
@@ -72,12 +82,10 @@ impl Exec {
         let runtime = runtime.context("cannot start the async runtime")?;
         let path = match (&self.worker, &self.through_ssh) {
             (Some(worker), _) => {
-                let mut ssh = runtime.block_on(Box::pin(self.route.exec(
-                    context,
-                    worker,
-                    &self.command,
-                    self.stopped,
-                )))?;
+                let ssh = self
+                    .route
+                    .exec(context, worker, &self.command, self.stopped);
+                let mut ssh = runtime.block_on(Box::pin(ssh)).map_err(suggest_dir)?;
                 return Err(cannot("start", "ssh".as_ref(), &ssh.exec()));
             }
             (_, Some(worker)) => {

@@ -341,9 +341,12 @@ async fn rm(
 ) -> Result<Exit, Failure> {
     let client = context.client()?;
     let (stat, name) = (&find(&client, worker, "remove").await?, worker.to_string());
-    let newest = or_dash(stat.newest_checkpoint.map(checkpoint_name));
+    let checkpoint = match stat.newest_checkpoint.map(checkpoint_name) {
+        Some(name) => format!("its newest checkpoint is {name}"),
+        None => "no checkpoint".to_owned(),
+    };
     let lost = format!(
-        "{} with {}, and its newest checkpoint is {newest}",
+        "{} with {}, and {checkpoint}",
         counted(u64::from(stat.journals), "journal"),
         HumanBytes(stat.bytes)
     );

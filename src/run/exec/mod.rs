@@ -30,8 +30,7 @@ use crate::env::fs;
 pub(crate) use client::{Executed, execute};
 pub(super) use server::{Commands, Maintenance, Turn};
 
-pub(crate) const WITHOUT_PROGRAM: &str =
-    "`exec --stopped` after `worker stop`, to work on the files without the program";
+pub(crate) const WITHOUT_PROGRAM: &str = "`exec --stopped` after `worker stop`, to work on the files without the program; that host's `run` must still be running";
 
 #[derive(Debug, Serialize, Deserialize)]
 enum Answer {
