@@ -325,7 +325,7 @@ fn other_files_on_a_short_disk_are_named_before_any_deletion() {
             ..answer.unwrap()
         };
         let report = Report::of::<String>(&[(address, Ok(status))]);
-        let found = crate::health::findings(&report)
+        let found = health::findings(&report)
             .into_iter()
             .find(|it| it.check == "disk_space");
         found.unwrap().steps.remove(0).advice
