@@ -151,10 +151,11 @@ async fn a_command_that_is_a_containers_first_process_ends_at_ctrl_c() {
         );
         return;
     }
-    // Takes connections and answers nothing.
-    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = silent.local_addr().unwrap().to_string();
     for (signal, code) in [(Signal::INT, 130), (Signal::TERM, 143)] {
+        // Takes connections and answers nothing. Each command gets its own, because a command may
+        // leave a second connection in the queue.
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = silent.local_addr().unwrap().to_string();
         let mut command = Command::new("unshare");
         command
             .args(in_container)
