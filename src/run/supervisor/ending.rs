@@ -57,6 +57,8 @@ impl Supervisor<'_> {
         volume: &mut Volume,
         mut stall: Stall<'_>,
     ) -> Result<(), ClientError> {
+        // The kernel forgets a removed file some time after the removal, maybe after the stop.
+        volume.forget_removed();
         volume.tidy().ok();
         let end = volume.journal().send();
         // Otherwise a full cluster would keep every host from mounting the files, and so from removing any.

@@ -206,6 +206,13 @@ impl<J: Journal> Volume<J> {
         }
     }
 
+    /// Frees the removed files that the kernel still knows. Call it only after the last request.
+    pub(super) fn forget_removed(&mut self) {
+        for number in self.tree.nameless().collect::<Vec<_>>() {
+            self.forget(number, u64::MAX);
+        }
+    }
+
     pub(super) fn open(&mut self, number: usize, is_mappable: bool) {
         let references = self.references.entry(number).or_default();
         references.handles += 1;

@@ -300,6 +300,27 @@ fn a_removed_file_counts_against_the_limit_until_it_is_closed_and_not_until_it_i
 }
 
 #[test]
+fn a_removed_file_that_the_kernel_has_not_forgotten_is_freed_at_the_end() {
+    let live = tempfile::tempdir().unwrap();
+    let (mut volume, _) = created(live.path(), 99);
+    let [kept, removed] = ["kept", "removed"].map(|name| {
+        let number = volume
+            .create(ROOT, name.as_ref(), inode(0o100_644), &[])
+            .unwrap();
+        volume.hold(number).unwrap();
+        volume.write(number, 0, b"data").unwrap();
+        live.path().join(data_path(number))
+    });
+    volume.unlink(ROOT, "removed".as_ref()).unwrap();
+    volume.tidy().unwrap();
+    assert!(removed.exists());
+
+    volume.forget_removed();
+
+    assert!(kept.exists() && !removed.exists());
+}
+
+#[test]
 fn a_change_of_names_is_taken_back_by_one_write_whatever_came_in_between() {
     let at = |name: &str| (ROOT, name.into());
     let rename = |to: &str, replaced| Undo::Rename {
