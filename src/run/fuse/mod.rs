@@ -531,7 +531,7 @@ impl Filesystem for Requests {
         offset: u64,
         data: &[u8],
         flags: WriteFlags,
-        opened: OpenFlags,
+        _: OpenFlags,
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
@@ -549,10 +549,7 @@ impl Filesystem for Requests {
             }
             let length = volume.length(number(inode))?;
             let extends = offset + data.len() as u64 > length && !is_mapped;
-            let hidden = self.hide(
-                volume,
-                (is_direct(opened) && extends).then_some(number(inode)),
-            )?;
+            let hidden = extends.then(|| self.unanswered.hide_length(number(inode), length));
             let from = volume.journal().end();
             let bytes = volume.write(number(inode), offset, data)?;
             // The kernel would not notice that mapped pages were written in part.
