@@ -18,6 +18,7 @@ use crate::{
     },
     domain::Epoch,
     env::{
+        sync::Mutex,
         task::{self, JoinSet},
         time::{self, uptime},
     },
@@ -136,6 +137,8 @@ pub(super) struct Held {
     /// What the answer to the acquisition has said.
     pub(super) allowed_xattrs: bool,
     renewing: JoinSet<()>,
+    /// The task of [`Held::report_program`].
+    reporting: Mutex<JoinSet<()>>,
 }
 
 /// Follows whether the cluster allows extended attributes.
@@ -207,6 +210,7 @@ impl Held {
             reports_success: false,
             allowed_xattrs: false,
             renewing,
+            reporting: Mutex::default(),
         }
     }
 
@@ -266,7 +270,7 @@ impl Held {
             host.status.stage.subscribe(),
             ports.addresses(),
         );
-        self.renewing.spawn(async move {
+        self.reporting.lock().spawn(async move {
             let servers = claim.client.addresses();
             let addresses = task::blocking(move || addresses(servers)).await;
             report_program(claim, stage, addresses).await;
@@ -286,6 +290,10 @@ impl Held {
     /// Has the cluster forget earlier failures, because the program has done its work.
     pub(super) async fn report_success(&self) {
         if self.reports_success {
+            // The cluster would drop this report if one of the stopped program's stage overtook it.
+            let mut reporting = std::mem::take(&mut *self.reporting.lock());
+            reporting.shutdown().await;
+
             self.report_end(self.claim.program(ProgramStage::Stable, Vec::new()))
                 .await;
         }
@@ -355,7 +363,7 @@ impl Held {
     /// Keeps the lease for another start of the program, under another epoch. Returns `None` if another host has it by now.
     pub(super) async fn resume(self, host: &Host) -> Option<Self> {
         let (mut claim, sent) = (self.claim, uptime());
-        drop(self.renewing);
+        drop((self.renewing, self.reporting));
         claim.runner.until_ms = time::millis(sent) + claim.runner.lease_ms;
         let answer = claim.send(Action::Renew(true), None).await.ok()?;
         answer.holds.then(|| Self {
@@ -372,7 +380,7 @@ impl Held {
 
     /// Lets the next holder start at once. Only when the program is gone.
     pub(super) async fn release(self) {
-        drop(self.renewing);
+        drop((self.renewing, self.reporting));
         if uptime() >= self.free_from {
             self.claim.release().await;
         }
