@@ -73,8 +73,9 @@ pub enum NodeError {
     },
     /// This node did not reach the log index that a read asked for in time.
     #[error(
-        "this node is behind, and did not catch up within {after:.1?} (it is at log index \
-         {applied}, and the request needs {index}): ask another member"
+        "this node is behind, and did not catch up{} (it is at log index {applied}, and the \
+         request needs {index}): ask another member",
+        within(*.after)
     )]
     Behind {
         /// The log index asked for.
