@@ -5,7 +5,7 @@ use dos_cluster_tests::{
     eventually, http::samples, pattern, phase, wait::check,
 };
 
-use crate::{append, stop_and_verify};
+use crate::{append, verify_everywhere};
 
 const BEHIND: &str = "[-]has caught up failed";
 
@@ -49,9 +49,15 @@ async fn a_leader_whose_state_hangs_gives_way_and_is_not_ready() {
     let endpoints = format!("{},{}", node.address(), cluster.endpoints());
     let _ = cli(&endpoints, &read).await.done();
 
+    // The member refuses reads until it has caught up.
     node.hang_state(false);
-    stop_and_verify(&cluster, load).await;
+    let (journal, seed) = (load.journal().clone(), load.seed());
+    let total = load.stop().await;
     cluster.ready().await;
+    assert_eq!(
+        verify_everywhere(&cluster, &journal, seed, total).await,
+        total
+    );
     cluster.finish().await;
 }
 
