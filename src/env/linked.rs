@@ -5,7 +5,7 @@
 
 use std::{
     cell::RefCell,
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     ffi::OsString,
     io,
     path::{Path, PathBuf},
@@ -19,6 +19,8 @@ thread_local! {
     /// First names of files that have ever had a second one. That a crash may have taken the link back does no harm: such a file is
     /// removed instead of being used again.
     static LINKED: RefCell<BTreeSet<PathBuf>> = RefCell::default();
+    /// The hard links that were ever made of each file, on any host.
+    static HARD_LINKS: RefCell<BTreeMap<PathBuf, BTreeSet<PathBuf>>> = RefCell::default();
 }
 
 /// The name that a file was created with.
@@ -41,10 +43,22 @@ pub(super) fn link_growing(file: &Path, name: &Path) -> io::Result<()> {
 pub fn hard_link(file: impl AsRef<Path>, name: impl AsRef<Path>) -> io::Result<()> {
     let (file, name) = (file.as_ref(), name.as_ref());
     if first_name(file) == file {
+        HARD_LINKS.with_borrow_mut(|all| all.entry(file.into()).or_default().insert(name.into()));
         disk::hard_link(file, name)
     } else {
         link_growing(file, name)
     }
+}
+
+/// The simulated disk copies a linked file only when the link becomes durable. A link that is not
+/// durable yet would become empty with the file's removal, so this syncs the links first.
+fn remove_keeping_links(file: &Path) -> io::Result<()> {
+    let links = HARD_LINKS.with_borrow(|all| all.get(file).cloned().unwrap_or_default());
+    let links = links.iter().filter(|link| disk::exists(link));
+    for dir in links.filter_map(|link| link.parent()) {
+        disk::sync_dir(dir)?;
+    }
+    disk::remove_file(file)
 }
 
 /// Removes one name of a file.
@@ -54,7 +68,7 @@ pub fn remove_file(path: impl AsRef<Path>) -> io::Result<()> {
         disk::File::create(with_mark(path.as_os_str()))?;
         return Ok(());
     }
-    disk::remove_file(path)
+    remove_keeping_links(path)
 }
 
 /// Removes a directory with all that is in it. What is in it goes durably: the simulated disk would never be done with what was
@@ -66,7 +80,7 @@ pub fn remove_dir_all(path: impl AsRef<Path>) -> io::Result<()> {
         if disk::metadata(&path)?.is_dir() {
             remove_dir_all(&path)?;
         } else {
-            disk::remove_file(&path)?;
+            remove_keeping_links(&path)?;
         }
     }
     disk::sync_dir(path)?;
