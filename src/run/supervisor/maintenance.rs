@@ -18,7 +18,7 @@ impl Supervisor<'_> {
         volume: Volume,
         held: &Held,
     ) -> Result<Handover, Ended> {
-        let (serving, host) = (self.mount(volume, held)?, self.host);
+        let (serving, host) = (self.mount(volume, held).await?, self.host);
         let mut stall = Stall::new(host, serving.live.mirror());
         host.note("mounted the files of the stopped worker for `exec --stopped`".into());
         self.commands.admit(Turn {

@@ -104,6 +104,19 @@ fn check_workdir(workdir: Option<&Path>) -> Result<(), ClientError> {
     Ok(())
 }
 
+/// Stops the volume if a step of its start has failed. A running volume locks the local copy, which
+/// `run` syncs before it exits.
+async fn stop_on_error<T>(
+    live: &Arc<LiveVolume>,
+    step: Result<T, ClientError>,
+) -> Result<T, ClientError> {
+    if step.is_err() {
+        let live = live.clone();
+        task::blocking(move || live.stop()).await;
+    }
+    step
+}
+
 impl Supervisor<'_> {
     /// Returns the program's exit code and the volume, in which all is durable.
     pub(super) async fn hold(
@@ -205,21 +218,13 @@ impl Supervisor<'_> {
             .transpose()
             .map_err(|e| ClientError::local("write to", self.directory.own(), e))?;
         self.find_pending_kill()?;
-        let serving = self.mount(volume, held)?;
+        let serving = self.mount(volume, held).await?;
 
         let program = check_workdir(run.workdir.as_deref()).and_then(|()| {
             Program::start(run, host, held, kill, self.workdir.as_deref())
                 .map_err(|e| ClientError::local("start", &run.command[0], e))
         });
-        let program = match program {
-            Ok(program) => program,
-            Err(error) => {
-                // The running volume locks the local copy, which is synced before `run` exits.
-                let live = serving.live;
-                task::blocking(move || live.stop()).await;
-                return Err(error);
-            }
-        };
+        let program = stop_on_error(&serving.live, program).await?;
 
         self.commands.admit(Turn {
             guard: program.guard(),
@@ -286,7 +291,11 @@ impl Supervisor<'_> {
         }
     }
 
-    pub(super) fn mount(&mut self, volume: Volume, held: &Held) -> Result<Serving, ClientError> {
+    pub(super) async fn mount(
+        &mut self,
+        volume: Volume,
+        held: &Held,
+    ) -> Result<Serving, ClientError> {
         let (run, waits) = (self.run, &self.host.status.waits);
         let journal = volume.journal().clone();
         let live = LiveVolume::start(volume, run.sync_timeout, waits.clone());
@@ -310,6 +319,18 @@ impl Supervisor<'_> {
             xattrs: XattrRequests::new(held.xattr_permit()),
             usage: gate.usage.clone(),
         };
+
+        stop_on_error(&live, self.attach(requests, &live)).await?;
+        Ok(Serving {
+            live,
+            gate,
+            is_unmounted,
+        })
+    }
+
+    /// Makes the kernel send the directory's requests to the volume.
+    fn attach(&mut self, requests: Requests, live: &LiveVolume) -> Result<(), ClientError> {
+        let run = self.run;
         let mount = || {
             mount::mount(
                 requests,
@@ -325,11 +346,7 @@ impl Supervisor<'_> {
         // Until the kernel has asked for its attributes, it takes root for the top directory's owner.
         fs::metadata(&self.directory.path)
             .map_err(|e| ClientError::local("read the attributes of", &run.dir, e))?;
-        Ok(Serving {
-            live,
-            gate,
-            is_unmounted,
-        })
+        Ok(())
     }
 
     /// Runs the program until it exits, or has had its time to.

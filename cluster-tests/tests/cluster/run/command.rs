@@ -19,6 +19,27 @@ async fn a_program_that_cannot_start_leaves_the_copy_synced() {
 }
 
 #[tokio::test]
+async fn a_standby_that_cannot_mount_leaves_the_copy_synced() {
+    let Some((cluster, a, b)) = two_hosts().await else {
+        return;
+    };
+    let mut primary = a.hold("--standby", "echo tea > orders", "").await;
+    let mut standby = b.stand_by("").await;
+
+    b.sh("mount --bind /dev/null /dev/fuse").await;
+    primary.go_on();
+    assert!(!standby.exits().await.success());
+
+    let said = standby.said();
+    assert!(said.contains("cannot be mounted"), "{said}");
+    assert!(!said.contains("was not synced"), "{said}");
+
+    b.sh("umount /dev/fuse; $RUN -- grep tea /srv/shop/orders")
+        .await;
+    cluster.finish().await;
+}
+
+#[tokio::test]
 async fn a_mistake_costs_nothing() {
     let Some((cluster, a, b)) = two_hosts().await else {
         return;
