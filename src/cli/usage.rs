@@ -12,7 +12,7 @@ use crate::{
     console::{
         Context, Exit, Failure, Output,
         log::{self, LogFormat},
-        output::Format,
+        output::{Format, stdout_failure},
     },
     quote::quoted,
 };
@@ -50,7 +50,7 @@ impl Help {
         } else {
             return match error.print() {
                 Ok(()) => Ok(Exit::Done),
-                Err(error) => Err(crate::console::output::stdout_failure(&error)),
+                Err(error) => Err(stdout_failure(&error)),
             };
         };
         context.output.raw(shown.as_bytes())?;
@@ -80,9 +80,13 @@ pub(super) fn report(words: &[OsString], error: clap::Error) -> Exit {
     {
         // clap would list all commands, even hidden ones, and knows nothing of the log's format.
         Output::new(Format::Table).failure(&failure());
-    } else {
-        // If nobody reads the output, there is nothing to report.
-        error.print().ok();
+    } else if let Err(cause) = error.print()
+        && !error.use_stderr()
+    {
+        // The help or the version was not written. A failed write to stderr cannot be reported.
+        let failure = stdout_failure(&cause);
+        Output::new(Format::Table).failure(&failure);
+        return failure.exit;
     }
     exit
 }

@@ -89,6 +89,28 @@ async fn a_log_that_nobody_takes_neither_ends_nor_holds_up_a_node() {
     assert!(read.len() >= 32 << 10, "it had been full: {}", read.len());
 }
 
+#[test]
+fn help_and_version_fail_on_a_full_disk_but_not_on_a_closed_pipe() {
+    for line in ["--version", "--help", "run --help", "help run"] {
+        let print_to = |stdout: Stdio| {
+            let mut command = cli::command();
+            let output = command.args(line.split(' ')).stdout(stdout).output();
+            let output = output.unwrap();
+            (output.status, String::from_utf8(output.stderr).unwrap())
+        };
+
+        let full = std::fs::File::options().write(true).open("/dev/full");
+        let (status, said) = print_to(full.unwrap().into());
+        assert_eq!(status.code(), Some(1), "{line}");
+        assert!(said.contains("cannot write to stdout"), "{line}: {said}");
+
+        let (reader, closed) = std::io::pipe().unwrap();
+        drop(reader);
+        let (status, said) = print_to(closed.into());
+        assert!(status.success() && said.is_empty(), "{line}: {said}");
+    }
+}
+
 /// Whether this process was started with SIGHUP ignored, as by nohup. Its programs inherit that.
 fn ignores_sighup() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
