@@ -261,13 +261,14 @@ impl<'a> Overwriter<'a> {
         Ok(outcome)
     }
 
-    /// Times restores just after folds, and at several stages of the way to the next one, until as much was written again.
+    /// Times [`TIMED`] restores just after folds. Then times restores at several stages of the way
+    /// to the next fold, until `bytes` have been written again.
     async fn restores(&mut self, new: Duration, bytes: u64) -> Result<Restores, Failure> {
         let (mut folded, mut max) = (Vec::new(), new);
         let later = std::iter::repeat_n(0, TIMED).chain(HALVES);
         let until = self.seen.written + bytes;
         for halves in later {
-            if !folded.is_empty() && self.seen.written >= until {
+            if folded.len() == TIMED && self.seen.written >= until {
                 break;
             }
             self.write_until_folded().await?;
