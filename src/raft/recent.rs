@@ -40,11 +40,23 @@ struct Kept {
 }
 
 impl Recent {
-    /// Begins a round of the reader. From now on a chunk is kept until so many further bytes are applied.
+    /// Turns the cache on. From now on a chunk is kept until so many further bytes are applied.
     pub(crate) fn keep(&self, bytes_max: u64) {
+        self.0.0.lock().bytes_max = bytes_max;
+    }
+
+    /// Begins a round of the reader, and drops the chunks that have become too old.
+    pub(crate) fn begin_round(&self) {
         let kept = &mut *self.0.0.lock();
-        (kept.bytes_max, kept.looked) = (bytes_max, kept.applied);
+        kept.looked = kept.applied;
         kept.trim();
+    }
+
+    /// Drops all chunks, because a snapshot has replaced the state. The cache stays on.
+    pub(super) fn clear(&self) {
+        let kept = &mut *self.0.0.lock();
+        kept.chunks.clear();
+        kept.order.clear();
     }
 
     /// Waits until the next round is due, so that no chunk is dropped unread.
@@ -156,6 +168,17 @@ mod tests {
         assert_eq!(read(&recent, 3, 7), b"defg");
         assert_eq!(read(&recent, 3, 6), b"def");
         assert_eq!(read(&recent, 7, 10), b"h");
+    }
+
+    #[test]
+    fn a_cleared_cache_has_no_old_bytes_and_keeps_new_ones() {
+        let recent = filled();
+        recent.clear();
+        assert_eq!(read(&recent, 2, 10), b"");
+
+        recent.0.0.lock().insert(JOURNAL, Offset(2), &"xy".into());
+        recent.begin_round();
+        assert_eq!(read(&recent, 2, 10), b"xy");
     }
 
     #[test]

@@ -485,7 +485,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         {
             let mut state = self.state.write();
             *state = loaded;
-            self.recent.keep(0);
+            self.recent.clear();
             self.members.send_replace(members_of(&state));
             self.applied_index
                 .send_replace(index_of(self.applied.log_id.as_ref()));

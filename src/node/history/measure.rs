@@ -84,8 +84,7 @@ pub(super) async fn run(keeper: Keeper, waiting_states: watch::Receiver<WaitingS
         || keeper.context.is_still_active(&keeper.active)
     {
         pause = ROUND_EVERY;
-        // The log's cache has the same entries.
-        recent.keep(keeper.context.memory.log as u64);
+        recent.begin_round();
         if !keeper.leads() {
             continue;
         }

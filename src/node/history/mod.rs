@@ -78,6 +78,11 @@ type WaitingStates = BTreeSet<JournalId>;
 /// Tends the histories as long as `active` runs.
 pub(super) fn start(context: &Arc<NodeContext>, active: &Arc<ActiveNode>) {
     let keeper = Keeper::new(context.clone(), active.clone());
+
+    // Programs may append before the first round of any task, so the cache is turned on here.
+    // The log's cache has the same entries, so both share one budget.
+    keeper.view().recent().keep(context.memory.log as u64);
+
     let (states_wait, waiting_states) = watch::channel(WaitingStates::new());
     task::spawn(measure::run(keeper.clone(), waiting_states));
     task::spawn(fold::run(keeper.clone()));
