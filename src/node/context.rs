@@ -337,6 +337,7 @@ impl NodeContext {
             return Err(copy);
         }
         group.tell_own_addresses(self.as_member(identity.node));
+        super::tasks::disk_space::look_at_start(self, &group, identity.node).await;
         let router = Router::new(group, self.links.clone());
         let queue = AppendQueue::start(router.clone(), self.metrics.clone());
         let active = Arc::new(ActiveNode {

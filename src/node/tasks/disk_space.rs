@@ -16,7 +16,7 @@ use crate::{
         members,
     },
     pb::{DiskBand, DiskRoom, DiskShortage},
-    raft::{Disks, GroupStatus, MemberProgress, NoNewData, Role, StateView},
+    raft::{Disks, Group, GroupStatus, MemberProgress, NoNewData, Role, StateView},
     storage::identity::OldData,
 };
 
@@ -40,13 +40,8 @@ pub(super) fn start(context: Arc<NodeContext>, active: Arc<ActiveNode>) {
     task::spawn(async move {
         let mut watch = Watch::default();
         while context.stays_active(&active, LOOK_EVERY).await {
-            let disk = context.disk.clone();
-            let room = match task::blocking(move || disk.look()).await {
-                Ok(room) => room,
-                Err(error) => {
-                    tracing::debug!(%error, "cannot see how much room the disk has");
-                    continue;
-                }
+            let Some(room) = look(&context, active.router.group()).await else {
+                continue;
             };
             if room.band() >= DiskBand::Low {
                 let backups = context.backups.clone();
@@ -57,6 +52,42 @@ pub(super) fn start(context: Arc<NodeContext>, active: Arc<ActiveNode>) {
             }
         }
     });
+}
+
+/// Looks at the disk before the node serves its first call, so that a full disk refuses that call.
+pub(in crate::node) async fn look_at_start(context: &NodeContext, group: &Group, me: NodeId) {
+    let Some(room) = look(context, group).await else {
+        return;
+    };
+
+    // A single member leads at once. In a larger cluster, the leader must first hear of the others.
+    // The members are taken from the state, because Raft may not have published its status yet.
+    let is_alone = group.view().read().members().map(|it| it.node).eq([me]);
+    if is_alone {
+        let voter = Voter {
+            node: me,
+            is_silent: false,
+            band: room.band(),
+            shortage: room.shortage(),
+        };
+        let decided = no_new_data(&[voter], None, room.used_bytes);
+        group.peers().disks().decide(decided);
+    }
+}
+
+/// Looks how much room the disk has, and tells the group, which refuses data for a spent disk.
+async fn look(context: &NodeContext, group: &Group) -> Option<DiskRoom> {
+    let disk = context.disk.clone();
+    let room = task::blocking(move || disk.look())
+        .await
+        .inspect_err(|error| tracing::debug!(%error, "cannot see how much room the disk has"))
+        .ok()?;
+
+    group.peers().disks().set_own(DiskRoom {
+        lacks_room_for_snapshot: group.lacks_room_for_snapshot(),
+        ..room
+    });
+    Some(room)
 }
 
 #[derive(Debug, Default)]
@@ -83,10 +114,6 @@ impl Watch {
         let is_low = room.band() >= DiskBand::Low
             || room.full_in_s.is_some_and(|seconds| seconds < SOON_S)
             || disks.watch().borrow().is_some();
-        disks.set_own(DiskRoom {
-            lacks_room_for_snapshot: group.lacks_room_for_snapshot(),
-            ..room
-        });
         if is_low && is_due(self.weighed_at, WEIGH_EVERY) {
             context
                 .disk

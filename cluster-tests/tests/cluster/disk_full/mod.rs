@@ -183,6 +183,26 @@ async fn while_a_majority_of_the_disks_is_full_no_new_data_is_taken_and_making_r
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_server_that_starts_on_a_full_disk_refuses_its_first_append() {
+    let mut cluster = TestCluster::start(1).await;
+    allow_full_disks(&mut cluster);
+    crate::append(&cluster, "bids/w/log", b"old").await;
+
+    for disk in [FULL, SPENT] {
+        cluster.nodes[0].kill9();
+        cluster.nodes[0].start_after(disk);
+        cluster.answers(0).await;
+        let words = ["--timeout", "3s", "journal", "append", "bids/w/log"];
+        let refused = cli_with_stdin(&cluster.endpoints(), &words, b"new").await;
+        let _ = refused.exits_with(4, &["the disk of n1 is full"]);
+    }
+
+    let stat = ["journal", "stat", "bids/w/log", "-o", "json"];
+    assert_eq!(cluster.cli(&stat).await.done().json()["tail"], 3);
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_member_whose_disk_is_full_of_what_the_others_have_removed_begins_anew() {
     if !mounts::are_allowed() {
         return;
