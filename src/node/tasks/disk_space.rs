@@ -54,7 +54,9 @@ pub(super) fn start(context: Arc<NodeContext>, active: Arc<ActiveNode>) {
     });
 }
 
-/// Looks at the disk before the node serves its first call, so that a full disk refuses that call.
+/// Looks at the disk before the node serves its first call, so that a spent disk takes no data.
+/// A single member that restarts also refuses data at once if its disk is merely full. After
+/// `init`, `recover` or a restored backup, the first round decides that, within `LOOK_EVERY`.
 pub(in crate::node) async fn look_at_start(context: &NodeContext, group: &Group, me: NodeId) {
     let Some(room) = look(context, group).await else {
         return;
