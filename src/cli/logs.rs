@@ -12,6 +12,14 @@ use crate::{
     ssh::{self, Entry, Selection, remote::Route},
 };
 
+/// Only a deployed program has its output in the hosts' journals. `dev` clusters deploy nothing.
+fn suggest_output_of_run(failure: Failure) -> Failure {
+    match failure.exit {
+        Exit::Usage => failure.try_next("if you started `run` yourself, read its output there"),
+        _ => failure,
+    }
+}
+
 /// Show the output of a deployed program, from all its hosts
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -64,8 +72,9 @@ impl Logs {
             context.output.raw((line + "\n").as_bytes())
         };
         let stop = stop_signal()?;
+        let logs = ssh::logs(context, &self.route, &self.worker, selection, show);
         tokio::select! {
-            shown = Box::pin(ssh::logs(context, &self.route, &self.worker, selection, show)) => shown?,
+            shown = Box::pin(logs) => shown.map_err(suggest_output_of_run)?,
             _ = stop => {}
         }
         Ok(Exit::Done)

@@ -377,6 +377,18 @@ async fn the_completions_are_scripts_that_their_shell_takes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn without_ssh_access_logs_and_exec_name_the_local_way() {
+    let empty = tempfile::tempdir().unwrap();
+    let ca_dir = empty.path().to_str().unwrap();
+
+    let logs = cli("", &["logs", "shop/web", "--ca-dir", ca_dir]).await;
+    let _ = logs.exits_with(2, &["if you started `run` yourself"]);
+
+    let exec = cli("", &["exec", "shop/web", "--ca-dir", ca_dir, "--", "ls"]).await;
+    let _ = exec.exits_with(2, &["dos-cluster exec --dir DIR"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_takeover_that_got_no_answer_says_that_its_effect_is_unknown() {
     let cluster = TestCluster::start(1).await;
     let append = ["journal", "append", "job/w/log"];
