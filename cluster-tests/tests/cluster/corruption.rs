@@ -6,6 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use dos_cluster::client::Floor;
 use dos_cluster_tests::{
     ClusterOptions, TestCluster, TestNode, cli, cluster::SETTLE_WITHIN, eventually, pattern, phase,
     wait::check,
@@ -133,6 +134,34 @@ async fn a_scrub_repairs_what_nobody_reads_and_its_time_survives_a_restart() {
         let is_victim = row["address"] == cluster.nodes[victim].address();
         assert_eq!(row["scrubbed_unix_ms"].is_u64(), is_victim, "{row}");
     }
+    finish(cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_start_resumes_a_repair_and_does_not_call_a_repaired_journal_corrupt() {
+    let (mut cluster, victim) = with_old_data().await;
+    let client = cluster.client();
+    let stat = client.stat(&journal(JOURNAL), Floor::Linearizable).await;
+    let id = stat.unwrap().stat.unwrap().id;
+    let awaits_repair = serde_json::json!({ "damaged": [id] }).to_string();
+    let node = &mut cluster.nodes[victim];
+    assert!(flip(node, SEED, 300_000) > 0);
+
+    // The second start is that after a crash between the repair and the next save of the list.
+    for is_corrupt in [true, false] {
+        std::fs::write(node.data_dir.join("state/SCRUB"), &awaits_repair).unwrap();
+        let from = node.log_end();
+        node.start();
+        let repaired = node.logs_since(from, &REPAIRED, SETTLE_WITHIN).await;
+        assert_eq!(repaired.contains("refilled_parts=0"), !is_corrupt);
+        if !is_corrupt {
+            assert_eq!(node.line_since(from, &["is corrupt"]), None);
+        }
+        node.terminate().await;
+    }
+
+    node.start();
+    cluster.ready().await;
     finish(cluster).await;
 }
 

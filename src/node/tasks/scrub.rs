@@ -123,7 +123,7 @@ impl Scrubber {
                 .group()
                 .view()
                 .store()
-                .found_damaged(JournalId(*journal));
+                .resume_repair(JournalId(*journal));
         }
         Self {
             context,

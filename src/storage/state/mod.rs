@@ -98,6 +98,12 @@ pub trait StateStore: Debug + Send + Sync + 'static {
     /// Takes note that a journal is damaged.
     fn found_damaged(&self, journal: JournalId);
 
+    /// Lists a journal that awaited a repair before the store was opened. It may be intact by now,
+    /// because a crash can come between a repair and the record of its end.
+    fn resume_repair(&self, journal: JournalId) {
+        self.found_damaged(journal);
+    }
+
     /// The journals that were found damaged, by a reader or a cut, since the store was opened, and that are not
     /// [`repaired`](Self::repaired).
     fn damaged(&self) -> Vec<JournalId>;

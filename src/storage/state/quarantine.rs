@@ -72,6 +72,14 @@ impl Quarantine {
         }
     }
 
+    /// Adds a journal that was listed before the start. Only a read shows whether it is corrupt.
+    pub(super) fn add_from_before_start(&self, journal: JournalId) {
+        // The count keeps the log from reusing a file that may have a bad sector.
+        self.summary.lock().reads += 1;
+        self.journals.lock().insert(journal, ANYWHERE);
+        tracing::info!(%journal, "a journal awaited a repair before this start, and is checked again");
+    }
+
     pub(super) fn add_file(&self, file: &Path, why: &str) {
         self.summary.lock().reads += 1;
         tracing::error!(file = %file.display(), why, "a file of the state is corrupt");

@@ -399,6 +399,10 @@ impl StateStore for RocksStore {
         self.quarantine.add_incomplete(journal);
     }
 
+    fn resume_repair(&self, journal: JournalId) {
+        self.quarantine.add_from_before_start(journal);
+    }
+
     fn damaged(&self) -> Vec<JournalId> {
         self.quarantine.list()
     }
