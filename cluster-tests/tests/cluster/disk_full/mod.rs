@@ -135,12 +135,15 @@ async fn while_a_majority_of_the_disks_is_full_no_new_data_is_taken_and_making_r
     let leader = cluster.leader().await;
     cluster.nodes[leader].kill9();
     cluster.nodes[leader].start_after(SPENT);
-    cluster.ready().await;
     let successor = eventually("another node leads", WITHIN, async || {
         let now = cluster.leader().await;
         check(now != leader, String::new).map(|()| now)
     })
     .await;
+    // The full node refuses large entries, so it falls behind, and is not expected to be ready.
+    crate::append(&cluster, "bids/w/log", &[7; 100_000]).await;
+    let refusal = ["WARN", "it accepts only small entries"];
+    cluster.nodes[leader].logs(&refusal, WITHIN).await;
     load.advance(MIB).await;
 
     phase("with two of them a writer waits, and is told why");
