@@ -41,6 +41,18 @@ impl Addresses {
             legacy: ports::free_address(),
         }
     }
+
+    /// The addresses of node `number` of the clusters in `compat/data`. Nodes 1 to 3 have them in
+    /// their stored membership, and nodes 4 and 5 are spares.
+    #[must_use]
+    pub fn stored(number: u16) -> Self {
+        Self {
+            client: ports::stored_address(25_000 + number),
+            peer: ports::stored_address(25_010 + number),
+            http: ports::stored_address(25_020 + number),
+            legacy: ports::stored_address(25_030 + number),
+        }
+    }
 }
 
 /// One node. Its process is killed when this is dropped.

@@ -17,8 +17,9 @@ use crate::eventually;
 /// Below the range that the system takes ports of outgoing connections from: while a node is down nobody gets its port.
 const RANGE: Range<u16> = 12_000..32_000;
 
-/// Of the nodes whose data directories are kept in `compat/data`: their addresses are in what they have stored.
-const STORED: Range<u16> = 25_001..25_034;
+/// The ports of the three nodes whose data directories are kept in `compat/data`, and of two
+/// spares. They are fixed, because the stored membership and the recorded commands name them.
+const STORED: Range<u16> = 25_001..25_036;
 
 /// `cargo test` runs all tests in one process, which would run out of files if it kept every lock.
 const LOCKS_MAX: usize = 512;
@@ -39,6 +40,18 @@ pub(crate) async fn lock_stored() -> Vec<UdpSocket> {
             .collect()
     })
     .await
+}
+
+/// The loopback address of a stored node with this port.
+///
+/// # Panics
+/// If [`lock_stored`] does not lock the port. Another test could then take it as a free one.
+pub(crate) fn stored_address(port: u16) -> String {
+    assert!(
+        STORED.contains(&port),
+        "port {port} is not reserved for stored nodes: widen {STORED:?}"
+    );
+    format!("127.0.0.1:{port}")
 }
 
 /// A loopback address that nobody listens on, and that no other test gets.

@@ -40,14 +40,8 @@ worker shop/w2
 /// Node `number` below `dir`, at the addresses that stored nodes have.
 pub(crate) fn node(dir: &Path, number: u16) -> TestNode {
     let flags = ["--segment-bytes", "4MiB", "--snapshot-log-bytes", "8MiB"].map(str::to_owned);
-    let address = |more: u16| format!("127.0.0.1:{}", 25_000 + more + number);
     let mut node = TestNode::new(dir, &format!("n{number}"), &flags);
-    node.addresses = Addresses {
-        client: address(0),
-        peer: address(10),
-        http: address(20),
-        legacy: address(30),
-    };
+    node.addresses = Addresses::stored(number);
     node
 }
 
