@@ -294,9 +294,7 @@ fn choose_free(nodes: u16) -> Result<(Vec<Ports>, Vec<UdpSocket>), Failure> {
             continue;
         };
         let all: Vec<u16> = ports.iter().flat_map(|ports| ports.all()).collect();
-        let are_free = all.iter().all(|port| is_free(*port));
-        let reserved: Option<Vec<_>> = all.into_iter().map(reserve).collect();
-        if let Some(reserved) = reserved.filter(|_| are_free) {
+        if let Some(reserved) = reserve_if_free(&all) {
             return Ok((ports, reserved));
         }
     }
@@ -304,6 +302,13 @@ fn choose_free(nodes: u16) -> Result<(Vec<Ports>, Vec<UdpSocket>), Failure> {
     let message = format!("cannot find {count} free ports in a row below {outgoing}");
     Err(Failure::error(message)
         .try_next("the same command with --base-port PORT, the first of the ports to use"))
+}
+
+/// Reserves all of `ports`, unless one of them is reserved or in use. The reservation comes first:
+/// [`is_free`] listens for a moment, which could refuse the port to another cluster's node.
+fn reserve_if_free(ports: &[u16]) -> Option<Vec<UdpSocket>> {
+    let reserved: Option<Vec<_>> = ports.iter().copied().map(reserve).collect();
+    reserved.filter(|_| ports.iter().copied().all(is_free))
 }
 
 fn is_free(port: u16) -> bool {
@@ -354,6 +359,29 @@ mod tests {
         assert!(failure.message.contains("is in use"), "{}", failure.message);
         drop(held);
         Layout::open(dir.path(), None, None).unwrap();
+    }
+
+    #[test]
+    fn a_search_for_ports_does_not_disturb_the_start_of_another_cluster() {
+        let (ports, _reserved) = choose_free(1).unwrap();
+        let port = ports[0].client;
+        // The node does not listen, because a child process of another test could inherit the
+        // listener for a moment.
+        let is_refused = |_: &u32| {
+            let socket = tokio::net::TcpSocket::new_v4().unwrap();
+            socket.set_reuseaddr(true).unwrap();
+            socket.bind((Ipv4Addr::LOCALHOST, port).into()).is_err()
+        };
+
+        let refusals = std::thread::scope(|scope| {
+            let node = scope.spawn(|| (0..20_000).filter(is_refused).count());
+            while !node.is_finished() {
+                assert!(reserve_if_free(&[port]).is_none());
+            }
+            node.join().unwrap()
+        });
+
+        assert_eq!(refusals, 0, "the owner of port {port} could not bind it");
     }
 
     #[test]
