@@ -123,7 +123,13 @@ async fn a_job_that_fills_the_disk_is_held_back_and_a_larger_one_goes_on() {
     };
     let runaway = Load::start(&cluster.client(), "runaway/w/log", steady).await;
     finds(&cluster, "job_held_back", true).await;
-    let refused = append(&all, "runaway/v/log", 1).await;
+    // The leader counts a job's next second of writes in advance. When those writes fail to come,
+    // the job may resume until it has really taken its share.
+    let refused = eventually("the job stays held back", WITHIN, async || {
+        let output = append(&all, "runaway/v/log", 1).await;
+        check(output.code != 0, || format!("{output:?}")).map(|()| output)
+    })
+    .await;
     let _ = refused.exits_with(4, &["job runaway", "was filling"]);
     let _ = append(&all, "large/w/log", 1000).await.done();
 
