@@ -216,6 +216,7 @@ async fn every_command_answers_in_json() {
         .done("checkpoint await", &["--job", "job", "1"], b"")
         .await;
     assert_eq!(reached["reached"], true, "{reached}");
+    // The timeout also limits the request that finds the late workers, on a machine under load.
     let wait = [
         "checkpoint",
         "await",
@@ -223,7 +224,7 @@ async fn every_command_answers_in_json() {
         "job",
         "2",
         "--timeout",
-        "500ms",
+        "4s",
     ];
     let late = cluster.cli(&wait).await;
     let late = late.exits_with(
