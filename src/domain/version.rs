@@ -48,8 +48,11 @@ impl ClusterVersion {
     pub const DEPLOY_RECORDS: Self = Self(17);
     /// Jobs have [limits](super::SetMaxBytes), and can be [held back](super::HoldBackJob).
     pub(crate) const JOB_LIMITS: Self = Self(17);
+    /// The servers discard confirmed data only with the request's consent, and confirm no checkpoint
+    /// that mixes two runs of a job.
+    pub const CONSENT: Self = Self(18);
     /// The newest that this program knows.
-    pub const NEWEST: Self = Self::DEPLOY_RECORDS;
+    pub const NEWEST: Self = Self::CONSENT;
 }
 
 impl Default for ClusterVersion {
