@@ -38,12 +38,10 @@ export DOS_TEST_PJDFSTEST = $(PJDFSTEST)/bin/pjdfstest
 export DOS_TEST_FSX = $(FSX)/bin/fsx
 export PATH := $(PROMETHEUS):$(NGINX):$(ETCD):$(TOOLS)/bin:$(PATH):/usr/sbin:/sbin
 ROUNDS ?= 20
-SEMVER_CHECKS = $(TOOLS)/cargo-semver-checks-0.51.0
 RELEASES = 55a07e0 bd01f1e 5b6b70a bb3fed0 1d9bdee 56d3448 4bb2010
 LAST_RELEASE = $(lastword $(RELEASES))
 RELEASED = $(HOME)/.cache/dos-cluster/released
 RELEASED_PROGRAMS = $(RELEASES:%=$(RELEASED)-%/dos-cluster)
-RELEASED_API := $(RELEASED)-$(LAST_RELEASE)/api-$(word 2,$(shell rustc --version 2>/dev/null)).json
 RUNNER = python3 -B "$(CURDIR)/.ci/runner"
 NEXTEST = $(RUNNER) tests --locked
 # The time limit of a test that is a program of its own. Those of nextest are in .config/nextest.toml.
@@ -132,7 +130,7 @@ test-long: python ## run the other tests of CI
 # compiles one crate. CI adds the linters to the second. `tools` installs all that the lanes share.
 long-lanes: runner
 	@$(RUNNER) lanes 'machines-test power-cuts job-model' \
-		'monitoring-check api-check python-test python-package-wheel csi $(BESIDE_LONG_TESTS)'
+		'monitoring-check python-test python-package-wheel csi $(BESIDE_LONG_TESTS)'
 
 # The tests with deadlines leave the cores idle for most of their time.
 last-lanes: runner
@@ -252,20 +250,16 @@ one-sim:
 runner-test: runner
 	$(LIMITED) python3 -B .ci/runner/test_runner.py
 
-# No warning with any set of features. First what a worker links, without the server and RocksDB, in a program of the first release.
-# Last, the layers that `make one` compiles alone.
+# No warning with any set of features. `clippy` has checked what a worker links.
+# Last come the layers that `make one` compiles alone.
 features:
 	@COMPONENTS=clippy .ci/packages
-	cargo clippy --locked -p dos-cluster-compat --lib -- -D warnings
 	set -e; for features in server rocksdb cli,planted-bugs; do \
 		cargo clippy --locked --lib --no-default-features --features $$features $(TEST_FEATURES) -- -D warnings; \
 	done
 	set -e; for layer in $(CURDIR)/.ci/layers/*; do \
 		RUSTC_WORKSPACE_WRAPPER=$$layer cargo check --locked --lib --profile test; \
 	done
-
-api-check: packages $(SEMVER_CHECKS) $(RELEASED_API)
-	cluster-tests/compat/api-check.sh $(SEMVER_CHECKS)/bin/cargo-semver-checks $(RELEASED_API)
 
 # SQLite, RocksDB, Bytewax and PostgreSQL under `run` lose their host ROUNDS times, and as often with a standby. Then the
 # recipes lose theirs under load, and PostgreSQL its servers. As root.
@@ -429,11 +423,11 @@ corpus: packages $(CARGO_FUZZ)
 		rm -r $$minimised; \
 	done
 
-# What `make test-long` installs once for a machine. One tool is compiled while the others are downloaded.
+# What `make test-long` installs once for a machine. The last release is compiled while the others are downloaded.
 tools: build
-	@$(MAKE) --silent $(SEMVER_CHECKS) & tool=$$!; \
-		$(MAKE) --silent programs $(RELEASED)-$(LAST_RELEASE)/dos-cluster $(RELEASED_API); others=$$?; \
-		wait $$tool && exit $$others
+	@$(MAKE) --silent $(RELEASED)-$(LAST_RELEASE)/dos-cluster & release=$$!; \
+		$(MAKE) --silent programs; others=$$?; \
+		wait $$release && exit $$others
 	rm -rf $(CARGO_TARGET_DIR)-released
 
 python:
@@ -503,10 +497,7 @@ $(CARGO_DEB):
 $(CARGO_DENY):
 	FROM_CONDA=cargo-deny=0.19.0 $(INSTALL_TOOL) cargo-deny --version 0.19.0
 
-$(SEMVER_CHECKS):
-	$(INSTALL_TOOL) cargo-semver-checks --version 0.51.0
-
-$(RELEASED_PROGRAMS) $(RELEASED_API): | build
+$(RELEASED_PROGRAMS): | build
 	cluster-tests/compat/released.sh $(@D:$(RELEASED)-%=%) $@
 
 $(PYTHON)/installed: cluster-tests/python/requirements.txt

@@ -7,69 +7,6 @@
 
 use std::{env, fs, path::PathBuf};
 
-/// Messages that may grow.
-const NON_EXHAUSTIVE: &[&str] = &[
-    "BaseChoice",
-    "BlockHash",
-    "ChangeJob",
-    "Deploy",
-    "DeployAttempt",
-    "DeployEntry",
-    "DeployProgress",
-    "DeployRecord",
-    "DeployStart",
-    "DeployTurn",
-    "Deploys",
-    "FencePast",
-    "FilePart",
-    "FileParts",
-    "FileRange",
-    "FileUsage",
-    "GroupEffect",
-    "HoldBackJob",
-    "JobDetailsRequest",
-    "JobDetailsResponse",
-    "JobSpaceStat",
-    "JoinRollback",
-    "LineSetback",
-    "LargeSavepointStat",
-    "NoteDeploy",
-    "ReadFilesRequest",
-    "ReadFilesResponse",
-    "RecordDeploy",
-    "RepairStat",
-    "ReportRepair",
-    "ReportUsage",
-    "RewindStep",
-    "RollBackRequest",
-    "RollBackResponse",
-    "RollbackStart",
-    "RollbackTarget",
-    "RunnerDeploy",
-    "SavepointStat",
-    "SetMaxBytes",
-    "SetMaxBytesResponse",
-    "StoredClusterRestore",
-    "StoredDiscard",
-    "StoredFencedWorker",
-    "StoredJobLimits",
-    "StoredJobRecovery",
-    "StoredJobRewind",
-    "StoredList",
-    "StoredPartialRewind",
-    "StoredPiece",
-    "StoredRange",
-    "StoredRecovery",
-    "StoredRemoval",
-    "StoredRollback",
-    "StoredRoster",
-    "StoredSavedStates",
-    "StoredSavepoint",
-    "StoredSharing",
-    "StoredSurvivor",
-    "TendPieces",
-];
-
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let proto = PathBuf::from(env::var("CARGO_MANIFEST_DIR")?).join("proto");
     println!("cargo:rerun-if-changed={}", proto.display());
@@ -84,9 +21,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut config = prost_build::Config::new();
     config.btree_map(["."]); // the same order on every run
     config.bytes(["."]); // payloads are slices of the receive buffer, never copies
-    for name in NON_EXHAUSTIVE {
-        config.type_attribute(format!(".dos.v1.{name}"), "#[non_exhaustive]");
-    }
     fs::write(
         out.join("dos.v1.bin"),
         prost::Message::encode_to_vec(&descriptors),
@@ -94,19 +28,16 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     tonic_prost_build::configure()
         .build_server(env::var_os("CARGO_FEATURE_SERVER").is_some())
         .build_client(true)
-        // Some messages were released with these, which prost leaves out once there is a list of messages inside.
-        .type_attribute(".dos.v1.Lease", "#[derive(Eq, Hash)]")
-        .type_attribute(".dos.v1.Deploys", "#[derive(Eq, Hash)]")
-        .type_attribute(".dos.v1.DeployRecord", "#[derive(Eq, Hash)]")
+        // The state and the commands need `Eq`, which prost leaves out once there is a list of messages inside.
+        .type_attribute(".dos.v1.Lease", "#[derive(Eq)]")
+        .type_attribute(".dos.v1.Deploys", "#[derive(Eq)]")
+        .type_attribute(".dos.v1.DeployRecord", "#[derive(Eq)]")
         .enum_attribute(".dos.v1.RecordDeploy.step", "#[derive(Eq)]")
-        .type_attribute(".dos.v1.TlsStat", "#[derive(Eq, Hash)]")
-        .type_attribute(".dos.v1.WorkerStat", "#[derive(Eq, Hash)]")
-        .type_attribute(".dos.v1.LocateResponse", "#[derive(Eq, Hash)]")
         .type_attribute(".dos.v1.Dating", "#[derive(Eq)]")
         .type_attribute(".dos.v1.StoredJobLimits", "#[derive(Eq)]")
         .type_attribute(".dos.v1.BaseChoice", "#[derive(Eq)]")
         .enum_attribute(".dos.v1.TendPieces.step", "#[derive(Eq)]")
-        .type_attribute(".dos.v1.Timeline", "#[derive(Eq, Hash)]")
+        .type_attribute(".dos.v1.Timeline", "#[derive(Eq)]")
         .type_attribute(".dos.v1.ArchiveUploadStat", "#[derive(serde::Serialize)]")
         .field_attribute(".dos.v1.ArchiveUploadStat.newest_object", "#[serde(skip)]")
         .field_attribute(

@@ -1,6 +1,5 @@
 #!/bin/sh
-# released.sh COMMIT FILE: builds a release's program (FILE is dos-cluster) or the description of its library (FILE is *.json) from this
-# repository's history. Builds nothing where the history is missing.
+# released.sh COMMIT FILE: builds a release's program from this repository's history. Builds nothing where the history is missing.
 set -eu
 commit=$1 file=$2
 cd "$(dirname "$0")/../.."
@@ -21,8 +20,5 @@ export CARGO_TARGET_DIR="$target" CARGO_INCREMENTAL=0
 profiles() { awk -v wanted="$1" '/^\[/ { is = /^\[profile/ } is == wanted' "$2"; }
 { profiles 0 Cargo.toml && profiles 1 "$here/Cargo.toml"; } >manifest
 mv manifest Cargo.toml
-case $file in
-*.json) RUSTDOC=$here/cluster-tests/compat/rustdoc-json cargo doc --locked --no-deps --lib $TEST_FEATURES && made=doc/dos_cluster.json ;;
-*) cargo build --locked $TEST_FEATURES && made=debug/dos-cluster ;;
-esac
-install -D "$target/$made" "$file"
+cargo build --locked $TEST_FEATURES
+install -D "$target/debug/dos-cluster" "$file"

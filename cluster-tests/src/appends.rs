@@ -94,8 +94,8 @@ impl Appends {
     fn apply(&mut self, command: &Command) -> StateBatch {
         self.log_index += 1;
         let mut changes = Vec::new();
-        let applied = self.state.apply(self.log_index, 7, command, &mut changes);
+        let applied = self.state.execute(self.log_index, 7, command, &mut changes);
         applied.unwrap();
-        StateBatch::new(&self.state, changes, Bytes::from_static(b"mark"))
+        StateBatch::of(&self.state, changes, Bytes::from_static(b"mark"))
     }
 }

@@ -8,7 +8,6 @@ mod bench;
 pub mod checkpoint;
 pub mod commands;
 pub(crate) mod deploys;
-mod deprecated;
 pub mod endpoint;
 pub(crate) mod history;
 pub mod ids;
@@ -33,11 +32,7 @@ pub(crate) mod wire;
 pub mod worker;
 
 pub use checkpoint::{Checkpoint, CheckpointId};
-#[doc(hidden)]
-pub use commands as command;
 pub use commands::*;
-#[allow(deprecated, reason = "offered by the first release")]
-pub use deprecated::{LineHeld, recovery_line, scan};
 pub use endpoint::{AddressError, Addresses, Endpoint};
 pub use ids::{
     ClusterId, GroupId, JobId, JobName, JournalId, JournalName, JournalRef, NameError, NodeId,
@@ -50,10 +45,7 @@ pub use recovery_line::Line;
 pub use rejected::Rejected;
 pub use retention::{JobRecord, Retention};
 pub use size::ByteSize;
-pub(crate) use state::StoreChange;
-pub use state::{Change, State};
+pub use state::{State, StoreChange};
 pub use token::{Epoch, FencingToken, Writer};
 pub use version::ClusterVersion;
-#[doc(hidden)]
-pub use worker::TakeoverInfo as Succession;
 pub use worker::{TakeoverInfo, Worker};

@@ -5,8 +5,7 @@ use super::{
     limits::STANDBYS_MAX,
 };
 
-/// The first 24 bits in the id of a runner that supports extended attributes. `pb::Runner` is released and can get no field for that,
-/// and a message of its own could arrive after the runner is listed.
+/// The first 24 bits in the id of a runner that supports extended attributes. Servers of 0.6.0 look for them.
 const MARK: u64 = 0xD0_5A_77;
 const RANDOM_BITS: u32 = 40;
 /// For so long an old host that is down is expected back.

@@ -6,8 +6,6 @@ use std::{
     ops::Bound::{Excluded, Unbounded},
 };
 
-#[allow(deprecated, reason = "offered by the first release")]
-pub use super::deprecated::{LineHeld, Pace, late_for, recovery_line};
 use super::{
     checkpoint::{Checkpoint, CheckpointId},
     ids::WorkerId,

@@ -27,22 +27,22 @@ pub mod what {
     pub const APPEND_STREAMS: &str = "append streams at this server";
     /// The watches of endpoints at one node.
     pub const ENDPOINT_WATCHES: &str = "watches of endpoints at this server";
-    /// The revoked certificates. Not in `ALL`, whose length is frozen.
+    /// The revoked certificates.
     pub(crate) const REVOKED: &str = "revoked certificates";
-    /// The watches of workers at one node. Not in `ALL` either.
+    /// The watches of workers at one node.
     pub(crate) const WORKER_WATCHES: &str = "watches of workers at this server";
-    /// The two kinds of bookmarks. Not in `ALL` either.
+    /// The two kinds of bookmarks.
     pub(crate) const BOOKMARKS: &str =
         "bookmarks of this worker (`worker bookmark --rm` removes one)";
     pub(crate) const UNDOS: &str =
         "bookmarks that undo rewinds of this worker (`worker bookmark --rm` removes one)";
-    /// The jobs with a size limit of their own. Not in `ALL` either.
+    /// The jobs with a size limit of their own.
     pub(crate) const JOB_LIMITS: &str =
         "jobs with a limit of their own (`job set --max-bytes default` removes one)";
     /// Something that a newer version names and this one does not know.
     pub const OTHER: &str = "items";
     /// All of them.
-    pub const ALL: [&str; 8] = [
+    pub const ALL: [&str; 13] = [
         APPEND,
         COMMAND,
         ADDRESS,
@@ -50,6 +50,11 @@ pub mod what {
         JOURNALS,
         APPEND_STREAMS,
         ENDPOINT_WATCHES,
+        REVOKED,
+        WORKER_WATCHES,
+        BOOKMARKS,
+        UNDOS,
+        JOB_LIMITS,
         OTHER,
     ];
 }

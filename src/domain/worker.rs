@@ -81,7 +81,3 @@ impl Worker {
             .map(|(_, checkpoint)| checkpoint)
     }
 }
-
-/// Who took over.
-#[deprecated = "use `TakeoverInfo`"]
-pub type Succession = TakeoverInfo;

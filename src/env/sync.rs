@@ -1,8 +1,7 @@
 //! The standard locks without poisoning.
 //!
-//! A panic has its own report, and a lock that fails ever after would only turn it into more panics. `parking_lot` would do the same,
-//! but `raft` has released the standard library's guards in its interface. Only the servers' state keeps the standard locks, because
-//! it must not be read after a writer has panicked.
+//! A panic has its own report, and a lock that fails ever after would only turn it into more panics. Only the servers' state
+//! keeps the standard locks, because it must not be read after a writer has panicked.
 
 use std::sync::{self, MutexGuard, PoisonError};
 

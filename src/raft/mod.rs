@@ -32,7 +32,6 @@ mod lag;
 mod leader_contact;
 mod log_store;
 mod network;
-mod outlines;
 mod peers;
 mod pings;
 mod promises;

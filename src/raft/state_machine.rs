@@ -24,7 +24,6 @@ use tokio::sync::watch;
 use super::{
     build_snapshot::{Current, SnapshotBuilder},
     history::{self, History},
-    outlines::Outlines,
     read_ahead,
     recent::Recent,
     snapshot::{SnapshotDir, SnapshotHandle},
@@ -94,12 +93,6 @@ impl StateView {
     /// The hashes of the state, to compare with those of the other members.
     pub(super) fn check(&self) -> &StateCheck {
         &self.check
-    }
-
-    /// Always empty.
-    #[must_use]
-    pub fn outlines(&self) -> &Outlines {
-        &Outlines
     }
 
     pub(crate) fn recent(&self) -> &Recent {

@@ -278,9 +278,9 @@ fn make_its_state_differ(node: &TestNode) {
         epoch: None,
         at_unix_ms: 1,
     });
-    state.apply(1, 7, &command, &mut changes).unwrap();
+    state.execute(1, 7, &command, &mut changes).unwrap();
     let applied = store.applied().unwrap().unwrap();
-    let batch = StateBatch::new(&state, changes, applied);
+    let batch = StateBatch::of(&state, changes, applied);
     store.write(batch).unwrap();
     store.flush().unwrap();
 }

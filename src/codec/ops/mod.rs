@@ -19,13 +19,11 @@
 #[cfg(feature = "server")]
 pub(crate) mod fold;
 mod group;
-mod outline;
 mod padding;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 pub(crate) use group::{GroupMark, OpenGroup};
-pub use outline::{LongWrite, Outline};
 pub use padding::{padding, padding_heads};
 
 use super::incremental::Slices;

@@ -56,28 +56,22 @@ pub(crate) fn encode_shared(shared: &Shared, item: Item) -> Option<Vec<u8>> {
 
 /// A history's own record (`number` 0), or one of its marks; `None` if there is no such mark.
 pub(crate) fn encode(journal: JournalId, history: &History, number: u64) -> Option<Vec<u8>> {
-    let record = match number {
-        0 => Record::History(history.into()),
-        _ => Record::Mark((*history.marks.get(number)?).into()),
+    let stored = match number {
+        0 => pb::StoredHistoryRecord {
+            journal: journal.0,
+            record: Some(Record::History(history.into())),
+            timeline: Some(history.timeline.clone()).filter(|it| *it != pb::Timeline::default()),
+            restorations: history.dating.restorations.clone(),
+            setbacks: history.dating.setbacks.clone(),
+            saved: history.saved.iter().map(|it| (*it).into()).collect(),
+        },
+        _ => pb::StoredHistoryRecord {
+            journal: journal.0,
+            record: Some(Record::Mark((*history.marks.get(number)?).into())),
+            ..Default::default()
+        },
     };
-    let stored = pb::StoredHistoryRecord {
-        journal: journal.0,
-        record: Some(record),
-    };
-    let mut body = stored.encode_to_vec();
-    if number == 0 && history.timeline != pb::Timeline::default() {
-        body.extend(
-            pb::StoredTimeline {
-                timeline: Some(history.timeline.clone()),
-            }
-            .encode_to_vec(),
-        );
-    }
-    if number == 0 {
-        body.extend(history.dating.encode_to_vec());
-        let saved = history.saved.iter().map(|it| (*it).into()).collect();
-        body.extend(pb::StoredSavedStates { saved }.encode_to_vec());
-    }
+    let body = stored.encode_to_vec();
     Some(seal_as(VERSIONED, std::iter::once(&body[..])))
 }
 
@@ -118,20 +112,18 @@ pub(crate) fn decode(item: Item, raw: Bytes) -> Result<(Item, HistoryRecord), Co
 }
 
 fn decode_history(body: Bytes) -> Result<(Item, HistoryRecord), CodecError> {
-    let stored = pb::StoredHistoryRecord::decode(body.clone()).map_err(damaged)?;
+    let stored = pb::StoredHistoryRecord::decode(body).map_err(damaged)?;
     let (number, record) = match required(WHAT, stored.record)? {
         Record::History(history) => {
-            let dating = pb::Dating::decode(body.clone()).map_err(damaged)?;
-            let stored = pb::StoredSavedStates::decode(body.clone()).map_err(damaged)?;
+            let dating = pb::Dating {
+                restorations: stored.restorations,
+                setbacks: stored.setbacks,
+            };
             let saved = stored.saved.into_iter().map(TryInto::try_into);
-            let timeline = pb::StoredTimeline::decode(body)
-                .map_err(damaged)?
-                .timeline
-                .unwrap_or_default();
             (
                 0,
                 HistoryRecord::History(Box::new(History {
-                    timeline,
+                    timeline: stored.timeline.unwrap_or_default(),
                     dating,
                     saved: saved.collect::<Result<_, _>>()?,
                     ..history.try_into()?

@@ -200,10 +200,9 @@ pub(crate) fn encode_leased_worker(worker: &Worker, lease: Option<&Lease>) -> Ve
         succession: Some(succession_to_pb(&worker.succession)),
         endpoint: worker.endpoint.as_ref().map(endpoint_to_pb),
         retired_at_unix_ms: worker.retired_at_unix_ms,
+        lease: lease.cloned().map(Into::into),
     };
-    let lease = lease.cloned().map(Into::into);
-    let lease = pb::StoredLease { lease };
-    seal(&[stored.encode_to_vec(), lease.encode_to_vec()].concat())
+    seal(&stored.encode_to_vec())
 }
 
 /// Reads a worker's record.
@@ -236,7 +235,7 @@ pub fn decode_worker(raw: Bytes) -> Result<Worker, CodecError> {
 /// Reads the lease in a worker's record.
 #[cfg(feature = "server")]
 pub(crate) fn decode_lease(raw: Bytes) -> Result<Option<Lease>, CodecError> {
-    let stored: pb::StoredLease = parse(WORKER, raw)?;
+    let stored: pb::StoredWorker = parse(WORKER, raw)?;
     stored.lease.map(TryInto::try_into).transpose()
 }
 
@@ -367,15 +366,15 @@ pub(crate) fn encode_bounded_job(record: &JobRecord, keep_bytes: Option<u64>) ->
         id: record.id.0,
         job: record.job.as_ref().map(ToString::to_string),
         retention: Some(record.retention.into()),
+        keep_bytes,
     };
-    let bound = pb::StoredKeepBytes { keep_bytes };
-    seal(&[stored.encode_to_vec(), bound.encode_to_vec()].concat())
+    seal(&stored.encode_to_vec())
 }
 
 /// Reads the bound of old history in a job's record.
 #[cfg(feature = "server")]
 pub(crate) fn decode_keep_bytes(raw: Bytes) -> Result<Option<u64>, CodecError> {
-    parse::<pb::StoredKeepBytes>(JOB, raw).map(|stored| stored.keep_bytes)
+    parse::<pb::StoredJob>(JOB, raw).map(|stored| stored.keep_bytes)
 }
 
 /// Reads a job's record.

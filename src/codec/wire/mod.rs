@@ -3,7 +3,6 @@
 
 mod detail;
 pub(crate) mod metadata;
-mod outline;
 mod stat;
 #[cfg(test)]
 pub(super) mod testing;
@@ -12,7 +11,6 @@ mod tests;
 
 pub(crate) use detail::{CLUSTER_HEADER, DENIED, ErrorCode, unavailable};
 pub use detail::{attach_detail, detail_of};
-pub use outline::{outline_from_pb, outline_to_pb};
 
 pub use crate::domain::commands::{
     answers_from_pb, answers_to_pb, decode_command, encode_command, outcome_from_pb, outcome_to_pb,

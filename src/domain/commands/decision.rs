@@ -1,7 +1,7 @@
 //! The answers of commands that are younger than [`Outcome`].
 //!
-//! That enum is frozen, and servers of all releases exchange its wire form. So a [`Decision`] is
-//! encoded in its old variants when it leaves the state. Only this file knows that encoding.
+//! Servers of 0.6.0 expect each [`Decision`] in the older variants of that enum, and only this file
+//! knows that encoding. A new answer gets a variant of its own instead.
 
 use super::{Appended, Outcome};
 use crate::domain::{Epoch, Offset, OffsetRange, Rejected};

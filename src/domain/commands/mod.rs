@@ -254,8 +254,12 @@ impl Command {
 }
 
 impl State {
-    /// As [`State::apply`], with the changes in the store's own form.
-    pub(crate) fn execute(
+    /// Applies one command, and adds its changes to `changes`. Every member gets the same answer.
+    /// `digest` is a checksum of the encoded command, and is chained into the state's hash.
+    ///
+    /// # Errors
+    /// The rejection; then only the hash has changed.
+    pub fn execute(
         &mut self,
         log_index: u64,
         digest: u32,

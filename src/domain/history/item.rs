@@ -1,6 +1,6 @@
 //! The stored records of histories, and their keys.
 //!
-//! The kinds of stored keys are frozen. So these records have the keys of checkpoints, with worker
+//! These records are stored under the keys of checkpoints, with worker
 //! ids that no worker reaches: the top four bits are 8 plus the kind, and the rest is a journal's id.
 
 use super::StoredRange;
@@ -14,7 +14,7 @@ const JOURNAL_BITS: u32 = 60;
 
 /// What such a key stands for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Item {
+pub enum Item {
     /// A history's own record (number 0), or one of its marks.
     History(JournalId, u64),
     Sharing(JournalId),
@@ -26,7 +26,7 @@ pub(crate) enum Item {
 }
 
 impl Item {
-    pub(crate) fn key(self) -> (WorkerId, CheckpointId) {
+    pub fn key(self) -> (WorkerId, CheckpointId) {
         let (kind, journal, rollback_epoch, number) = match self {
             Self::History(journal, number) => (8, journal, 0, number),
             Self::Sharing(journal) => (9, journal, 0, 0),
@@ -44,7 +44,7 @@ impl Item {
     }
 
     /// `None` for the key of a real checkpoint.
-    pub(crate) fn of_key(worker: WorkerId, id: CheckpointId) -> Option<Self> {
+    pub fn of_key(worker: WorkerId, id: CheckpointId) -> Option<Self> {
         let journal = JournalId(worker.0 % (1 << JOURNAL_BITS));
         let range = StoredRange::new(journal, Offset(id.rollback_epoch), Offset(id.number));
         Some(match worker.0 >> JOURNAL_BITS {

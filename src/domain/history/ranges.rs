@@ -9,7 +9,7 @@ use crate::{
 
 /// Bytes in the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct StoredRange {
+pub struct StoredRange {
     /// The journal under whose number they are stored.
     pub(crate) holder: JournalId,
     pub(crate) from: Offset,

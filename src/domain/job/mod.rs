@@ -102,7 +102,7 @@ impl Recovery {
     pub(crate) const FIRST: JobId = JobId(1 << 62);
 }
 
-/// Why a job cannot be changed. [`Rejected`] is frozen, so newer reasons are text.
+/// Why a job cannot be changed. Programs of 0.6.0 get these reasons as text.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Refusal {
     #[error(transparent)]

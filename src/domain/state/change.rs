@@ -7,7 +7,7 @@ use crate::domain::{CheckpointId, JobId, JournalId, NodeId, Offset, WorkerId, hi
 /// One change by a command. The store writes all of them, in order, in one batch with the applied
 /// log id. A record that is named by its id is written if the state still has it, and else deleted.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum StoreChange {
+pub enum StoreChange {
     Worker(WorkerId),
     Job(JobId),
     Journal(JournalId),

@@ -1,7 +1,6 @@
 //! Records of the cluster as a whole: revoked certificates, and the times of backups.
 //!
-//! The kinds of [`Change`](super::Change) and of stored keys are frozen. So these records are changed and stored like those of jobs,
-//! under numbers that no job reaches.
+//! These records are changed and stored like those of jobs, under numbers that no job reaches.
 
 use super::State;
 use crate::domain::JobId;

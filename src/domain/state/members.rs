@@ -7,7 +7,7 @@ use crate::domain::Member;
 
 impl State {
     /// Follows a membership entry: registers new members, and forgets those that have left.
-    pub(crate) fn apply_membership(
+    pub fn apply_membership(
         &mut self,
         log_index: u64,
         members: &[Member],

@@ -5,7 +5,6 @@ mod checkpoints;
 mod cluster_records;
 mod counters;
 mod members;
-mod released_change;
 #[cfg(test)]
 pub(in crate::domain) mod tests;
 
@@ -14,10 +13,9 @@ use std::{
     ops::Bound::{Included, Unbounded},
 };
 
-pub(crate) use change::StoreChange;
+pub use change::StoreChange;
 pub(crate) use cluster_records::ClusterRecord;
 pub use counters::Counters;
-pub use released_change::Change;
 
 use super::{
     Checkpoint, ClusterVersion, JobId, JobName, JobRecord, Journal, JournalId, JournalRef, Member,
@@ -36,7 +34,7 @@ pub struct State {
     pub(in crate::domain) job_records: BTreeMap<JobId, JobRecord>,
     pub(in crate::domain) leases: BTreeMap<WorkerId, Lease>,
     pub(in crate::domain) histories: BTreeMap<JournalId, History>,
-    /// The bounds of old history that were set, by the job's record: [`Retention`] is frozen.
+    /// The bounds of old history that were set, by the job's record.
     pub(in crate::domain) keep_bytes: BTreeMap<JobId, u64>,
     pub(in crate::domain) recoveries: BTreeMap<JobId, (JobName, Recovery)>,
     pub(in crate::domain) job_limits: crate::pb::StoredJobLimits,

@@ -96,7 +96,7 @@ fields! { |it|
     FencingToken = Option<pb::FencingToken>: Some(token_to_pb(*it)), token_from_pb(it);
     TakeoverInfo = Option<pb::Succession>: Some(succession_to_pb(it)), succession_from_pb(it);
     // What a refusal says there is too much of; a general text if only another version knows it.
-    &'static str = String: (*it).to_owned(), Ok(what::ALL.into_iter().chain([what::REVOKED, what::WORKER_WATCHES, what::BOOKMARKS, what::UNDOS, what::JOB_LIMITS]).find(|known| *known == it).unwrap_or(what::OTHER));
+    &'static str = String: (*it).to_owned(), Ok(what::ALL.into_iter().find(|known| *known == it).unwrap_or(what::OTHER));
 }
 
 impl<Pb, T: Field<Pb>> Field<Option<Pb>> for Option<T> {

@@ -46,11 +46,10 @@ pub struct Connection {
     silence: Option<(Duration, Timer)>,
 }
 
-/// The wrapper keeps the auto traits that released programs may rely on.
-type Timer = std::panic::AssertUnwindSafe<Pin<Box<Sleep>>>;
+type Timer = Pin<Box<Sleep>>;
 
 fn timer(time: Duration) -> Timer {
-    std::panic::AssertUnwindSafe(Box::pin(time::sleep(time)))
+    Box::pin(time::sleep(time))
 }
 
 impl Connection {
@@ -158,13 +157,6 @@ impl Connection {
     #[must_use]
     pub fn coalesced(self) -> CoalescedIo {
         CoalescedIo::new(self)
-    }
-
-    /// Joins small writes.
-    #[deprecated = "use `coalesced`"]
-    #[must_use]
-    pub fn gathered(self) -> CoalescedIo {
-        self.coalesced()
     }
 
     /// Looks at the first byte that the other side sends, without taking it; `None` when it sends none.

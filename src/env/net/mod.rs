@@ -252,10 +252,6 @@ async fn connect_within(authority: &str, deadline: Option<Duration>) -> io::Resu
     Ok(Connection::new(stream, None))
 }
 
-/// A connection that joins small writes.
-#[deprecated = "use `CoalescedIo`"]
-pub type Gathered = CoalescedIo;
-
 /// The addresses of a name that stands for several machines; none for any other `authority`.
 pub(crate) async fn machines_of(authority: &str) -> Vec<SocketAddr> {
     let found = addresses_of(authority, Duration::MAX).await;

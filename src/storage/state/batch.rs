@@ -92,18 +92,9 @@ impl StateBatch {
     /// changed. `applied` is opaque here: the last log id among the commands, and whatever else belongs to it.
     ///
     /// # Panics
-    /// If a chunk begins before the one before it ends, which [`State::apply`] never does.
+    /// If a chunk begins before the one before it ends, which [`State::execute`] never does.
     #[must_use]
-    pub fn new(state: &State, changes: Vec<crate::domain::Change>, applied: Bytes) -> Self {
-        Self::of(
-            state,
-            changes.into_iter().map(Into::into).collect(),
-            applied,
-        )
-    }
-
-    /// As [`Self::new`], with the changes in the store's own form.
-    pub(crate) fn of(state: &State, changes: Vec<StoreChange>, applied: Bytes) -> Self {
+    pub fn of(state: &State, changes: Vec<StoreChange>, applied: Bytes) -> Self {
         let mut batch = Self {
             records: BTreeMap::new(),
             journals: BTreeMap::new(),

@@ -5,16 +5,10 @@
     clippy::disallowed_methods,
     reason = "tests: a failure is a panic, and nothing is simulated"
 )]
-#![allow(
-    deprecated,
-    reason = "an alias that a rename has left behind may say so"
-)]
 
 mod archive;
-mod client;
 mod commands;
 mod data;
 mod interfaces;
-mod mirror_dir;
 mod settings;
 mod upgrade;

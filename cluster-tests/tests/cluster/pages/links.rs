@@ -84,13 +84,13 @@ fn a_link_that_leads_nowhere_is_found() {
     };
     for fine in [
         "see [raft](https://raft.github.io)",
-        "[`State::apply`](domain/commands/mod.rs)",
+        "[`State::execute`](domain/commands/mod.rs)",
         "[the path](#the-path-of-an-append), [up](../README.md#pages)",
     ] {
         assert_eq!(faulty(fine), None, "{fine}");
     }
     for bad in [
-        "[`State::apply`](domain/state/gone.rs)",
+        "[`State::execute`](domain/state/gone.rs)",
         "[`State::forget_all`](domain/commands/mod.rs)",
         "[`Realm::apply`](domain/commands/mod.rs)",
         "[the path](#the-path-of-nothing)",

@@ -22,9 +22,12 @@ async fn give(host: &Host, coins: [u32; 2]) {
 
 /// Does what `job rewind` does before it rewinds the first worker.
 async fn stop_programs(cluster: &TestCluster) {
-    let mut change = pb::ChangeJob::default();
-    (change.job, change.id) = ("bank".into(), 1);
-    change.step = Some(Step::Rewind(pb::RewindStep::Stop.into()));
+    let change = pb::ChangeJob {
+        job: "bank".into(),
+        id: 1,
+        step: Some(Step::Rewind(pb::RewindStep::Stop.into())),
+        ..Default::default()
+    };
 
     let mut jobs = JobsClient::new(raw::channel(cluster.nodes[0].address()));
     jobs.change(change).await.unwrap();

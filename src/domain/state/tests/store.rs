@@ -39,7 +39,6 @@ fn all<'a, K, T: 'a>(
 
 impl Store {
     pub(in crate::domain) fn follow(&mut self, state: &State, change: StoreChange) {
-        assert_eq!(StoreChange::from(Change::from(change.clone())), change);
         match change {
             StoreChange::Worker(id) => {
                 let encode = |worker| value::encode_leased_worker(worker, state.lease(id));

@@ -1,4 +1,4 @@
-//! The contract of [`StateStore`], as a test suite for every implementation. Commands go through [`State::apply`], as on a node,
+//! The contract of [`StateStore`], as a test suite for every implementation. Commands go through [`State::execute`], as on a node,
 //! and each step is compared with a model that holds every journal as a plain vector. Every other command is also in a log, where
 //! a store may leave its bytes.
 
