@@ -16,6 +16,7 @@ mod confirm;
 mod deploy;
 
 mod endpoint;
+mod export;
 
 mod gateway;
 mod help;
@@ -162,7 +163,7 @@ enum Command {
     RunGuard(run::RunGuard),
     Exec(run::Exec),
     Logs(logs::Logs),
-    Export(run::Export),
+    Export(export::Export),
     Restore(restore::Restore),
     Gateway(gateway::GatewayCommand),
     Mirror(mirror::Mirror),

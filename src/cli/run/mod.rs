@@ -1,4 +1,4 @@
-//! `dos-cluster run` and `export`, and the hidden command of the guard.
+//! `dos-cluster run`, and the hidden command of the guard.
 
 mod clients;
 mod exec;
@@ -24,7 +24,7 @@ use super::{restore::Drawn, service_manager, threads_of_node, worker_name::Named
 use crate::{
     client::FoldOptions,
     console::{
-        Context, Exit, Failure, arguments, cannot, counted,
+        Context, Failure, arguments, cannot,
         log::{self, LogFormat, LogFormatArgument},
         signals,
     },
@@ -451,41 +451,5 @@ impl RunGuard {
         } else {
             126
         })
-    }
-}
-
-/// Copy the files out of a directory of `run`, offline
-#[derive(Debug, Args)]
-#[command(after_help = "\
-Example:
-  dos-cluster export --dir /srv/shop --to /srv/shop-plain
-
-Gives the files as this host last had them, and leaves the directory as it is. Stop `run` first. `dos-cluster restore` gives the
-cluster's files instead.")]
-pub(super) struct Export {
-    /// The directory that `run` was given
-    #[arg(long)]
-    dir: PathBuf,
-    /// Directory for the files; it must be empty or missing
-    #[arg(long, value_name = "DIR", value_parser = arguments::local_path())]
-    to: PathBuf,
-}
-
-impl Export {
-    pub(super) async fn run(self, context: &Context) -> Result<Exit, Failure> {
-        let (files, is_intact) = run::export(&self.dir, &self.to).await?;
-        if !is_intact {
-            context.output.warn(
-                "note: the directory was in use when its host or its disk went \
-                down, so the files may be corrupt; `dos-cluster restore` gives the cluster's copy",
-            );
-        }
-        let directory = self.to.display().to_string();
-        let summary =
-            serde_json::json!({ "directory": directory, "files": files, "intact": is_intact });
-        context.output.show(&summary, |_| {
-            format!("exported {} to {directory}", counted(files, "file"))
-        })?;
-        Ok(Exit::Done)
     }
 }
