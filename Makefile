@@ -38,7 +38,7 @@ export DOS_TEST_PJDFSTEST = $(PJDFSTEST)/bin/pjdfstest
 export DOS_TEST_FSX = $(FSX)/bin/fsx
 export PATH := $(PROMETHEUS):$(NGINX):$(ETCD):$(TOOLS)/bin:$(PATH):/usr/sbin:/sbin
 ROUNDS ?= 20
-RELEASES = 55a07e0 bd01f1e 5b6b70a bb3fed0 1d9bdee 56d3448 4bb2010
+RELEASES = 55a07e0 bd01f1e 5b6b70a bb3fed0 1d9bdee 56d3448 4bb2010 0e49346
 LAST_RELEASE = $(lastword $(RELEASES))
 RELEASED = $(HOME)/.cache/dos-cluster/released
 RELEASED_PROGRAMS = $(RELEASES:%=$(RELEASED)-%/dos-cluster)
@@ -186,14 +186,14 @@ lint-shell:
 lint-c: packages
 	cc -fsyntax-only -Wall -Wextra -Werror $$(find src cluster-tests/src cluster-tests/power-cuts jepsen-style -name '*.c')
 
-PYTHON_SOURCES = .ci/runner cluster-tests/job-model cluster-tests/kubernetes cluster-tests/machines cluster-tests/power-cuts cluster-tests/python deploy/python deploy/shop
+PYTHON_SOURCES = .ci/runner cluster-tests/compat/crash.py cluster-tests/job-model cluster-tests/kubernetes cluster-tests/machines cluster-tests/power-cuts cluster-tests/python deploy/python deploy/shop
 MYPY = $(PYTHON)/bin/mypy --no-incremental --cache-dir=/dev/null
 lint-python: export MYPYPATH = $(HARNESS_PATH)
 lint-python: $(PYTHON)/installed
 	$(PYTHON)/bin/ruff format --no-cache --check $(PYTHON_SOURCES)
 	$(PYTHON)/bin/ruff check --no-cache $(PYTHON_SOURCES)
 	$(MYPY) --strict .ci/runner/*.py cluster-tests/kubernetes
-	$(MYPY) --strict cluster-tests/job-model
+	$(MYPY) --strict cluster-tests/compat/crash.py cluster-tests/job-model
 	$(MYPY) --strict cluster-tests/machines
 	$(MYPY) --strict cluster-tests/power-cuts
 	$(MYPY) --strict deploy/python deploy/shop cluster-tests/python/package
@@ -352,6 +352,14 @@ $(RELEASES:%=upgrade-from-%): upgrade-from-%: $(RELEASED)-%/dos-cluster build ru
 # make archive-COMMIT has a release store what cluster-tests/compat/data/new.tar.xz then holds.
 $(RELEASES:%=archive-%): archive-%: $(RELEASED)-%/dos-cluster runner story-programs
 	@DOS_TEST_PROGRAM=$< $(TEST) --test compat --run-ignored only make_an_archive
+
+# make crash-COMMIT has a release crash with a full log, and packs that. As root.
+$(RELEASES:%=crash-%): crash-%: $(RELEASED)-%/dos-cluster $(RELEASED)-0e49346/dos-cluster
+	unshare --net --mount python3 -B cluster-tests/compat/crash.py $< $(RELEASED)-0e49346/dos-cluster cluster-tests/compat/data/crashed-$*.tar.xz
+
+# Records the flags, JSON, metrics and gRPC of the last release, which `make compat` then requires. As root.
+record-release: $(RELEASED)-$(LAST_RELEASE)/dos-cluster runner story-programs
+	@DOS_TEST_RECORD=1 DOS_TEST_PROGRAM=$< $(TEST) --test compat last_release
 
 # As strangers install it: by cargo, from a package and from a repository, and by apt on a clean Debian.
 install-test: build $(DOS_TEST_SERVERS) $(CARGO_DEB)

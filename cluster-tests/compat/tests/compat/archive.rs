@@ -3,11 +3,14 @@
 use std::{collections::BTreeMap, path::Path, process::Command};
 
 use dos_cluster::domain::JournalRef;
-use dos_cluster_tests::{TestCluster, raw};
+use dos_cluster_tests::{TestCluster, TestNode, cli, raw};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::data::{digest, node, sh};
+use crate::{
+    data::{digest, node, sh},
+    upgrade::is_archived,
+};
 
 /// Gives a worker of `run` several kinds of files and a folded history, with a rewind in it if the release has those. `files` gets
 /// a plain copy of the result.
@@ -66,12 +69,35 @@ async fn hashes(cluster: &TestCluster, journals: &Value) -> BTreeMap<String, Str
     hashes
 }
 
+/// Has the nodes upload to `archive` in `dir`, encrypted with `key`. False if the release has no continuous archive.
+async fn add_archive(dir: &Path, nodes: &mut [TestNode]) -> bool {
+    let mut help = cli::command();
+    help.args(["serve", "--help"]);
+    if !cli::run(help, &[]).await.stdout.contains("--archive") {
+        return false;
+    }
+    let mut keygen = cli::command();
+    keygen.args(["backup", "keygen"]).arg(dir.join("key"));
+    let _ = cli::run(keygen, &[]).await.done();
+    std::fs::create_dir(dir.join("archive")).unwrap();
+    let dir = dir.display();
+    for node in nodes {
+        node.add_flags(&[
+            &format!("--archive={dir}/archive"),
+            &format!("--archive-key-file={dir}/key"),
+            "--archive-every=1s",
+        ]);
+    }
+    true
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "it makes data/new.tar.xz"]
 async fn make_an_archive() {
     let dir = TempDir::with_prefix("dos-cluster-archive-").unwrap();
     let stored = dir.path().to_owned();
-    let nodes = (1..=3).map(|number| node(&stored, number)).collect();
+    let mut nodes: Vec<_> = (1..=3).map(|number| node(&stored, number)).collect();
+    let has_archive = add_archive(&stored, &mut nodes).await;
     let cluster = TestCluster::formed(dir, nodes).await;
     sh(&cluster, RUN).await;
     if cluster.cli(&["help", "job", "rollback"]).await.code == 0 {
@@ -93,6 +119,9 @@ async fn make_an_archive() {
         $BIN endpoint set shop/w2 control=10.0.0.7:3131
         $BIN checkpoint commit --epoch 1 shop/w2 1; $BIN backup create backup";
     sh(&cluster, changes).await;
+    if has_archive {
+        is_archived(&cluster).await;
+    }
 
     let journals = told(&cluster, &["journal", "list"]).await;
     let hashes = hashes(&cluster, &journals).await;
@@ -110,21 +139,13 @@ async fn make_an_archive() {
         "hashes": hashes,
     });
     std::fs::write(stored.join("expected.json"), expected.to_string()).unwrap();
-    cluster
-        .finish_and(|| {
-            let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("data/new.tar.xz");
-            let mut tar = Command::new("tar");
-            tar.args([
-                "--exclude=RESERVE",
-                "--exclude=./file",
-                "--exclude=./n?.log",
-                "-cJf",
-            ])
-            .arg(archive)
-            .arg("-C")
-            .arg(&stored);
-            let packed = tar.arg(".").status();
-            assert!(packed.unwrap().success());
-        })
-        .await;
+    cluster.finish_and(|| pack(&stored)).await;
+}
+
+fn pack(dir: &Path) {
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("data/new.tar.xz");
+    let mut tar = Command::new("tar");
+    tar.args(["RESERVE", "./file", "./n?.log"].map(|it| format!("--exclude={it}")));
+    tar.arg("-cJf").arg(archive).arg("-C").arg(dir).arg(".");
+    assert!(tar.status().unwrap().success());
 }

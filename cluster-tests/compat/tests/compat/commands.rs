@@ -1,4 +1,4 @@
-//! The command line of 55a07e0: its flags, its exit codes, and what it prints for programs.
+//! The command line of the releases: its flags, its exit codes, and what it prints for programs.
 
 use std::{
     collections::BTreeMap, fs, net::TcpListener, path::Path, process::Stdio, time::Duration,
@@ -6,11 +6,11 @@ use std::{
 
 use bytes::{Bytes, BytesMut};
 use dos_cluster::codec::ops::{Op, OpRecord, encode};
-use dos_cluster_tests::{CliOutput, cli, wait::check};
+use dos_cluster_tests::{CliOutput, TestCluster, cli, wait::check};
 use serde_json::{Deserializer, Value};
 use tokio::io::{AsyncBufReadExt, BufReader};
 
-use crate::data;
+use crate::{data, data_file, is_recording};
 
 #[tokio::test]
 async fn every_flag_of_55a07e0_is_still_taken() {
@@ -27,8 +27,42 @@ async fn every_flag_of_55a07e0_is_still_taken() {
     assert!(refused.is_empty(), "{refused}");
 }
 
-/// Whether `found` has every key of `kept`, with a value of the same type. Types are words, `*` stands for any key, and an array
-/// has one kind of rows.
+fn type_of(value: &Value) -> &'static str {
+    match value {
+        Value::Null => "null",
+        Value::Bool(_) => "boolean",
+        Value::Number(_) => "number",
+        Value::String(_) => "string",
+        Value::Array(_) => "array",
+        Value::Object(_) => "object",
+    }
+}
+
+/// Adds the keys of `found` that `kept` lacks. One sample does not show whether a value may be `null`, so each may.
+fn learn(found: &Value, kept: &mut Value) {
+    match found {
+        _ if kept.is_string() || kept.get("*").is_some() => {}
+        Value::Null => *kept = "any".into(),
+        Value::Object(found) => {
+            if kept.is_null() {
+                *kept = serde_json::json!({});
+            }
+            for (key, found) in found {
+                learn(found, &mut kept[key]);
+            }
+        }
+        Value::Array(rows) => {
+            if kept.is_null() {
+                *kept = serde_json::json!([rows.is_empty().then_some("any")]);
+            }
+            rows.iter().for_each(|row| learn(row, &mut kept[0]));
+        }
+        _ => *kept = format!("{}|null", type_of(found)).into(),
+    }
+}
+
+/// Whether `found` has every key of `kept`, with a value of the same type. Types are words, `any` among them. `*` stands for any
+/// key, and an array has one kind of rows.
 fn keeps(found: &Value, kept: &Value, at: &str) -> Result<(), String> {
     match (kept, found) {
         (Value::Object(kept), Value::Object(found)) => kept.iter().try_for_each(|(key, kept)| {
@@ -46,18 +80,12 @@ fn keeps(found: &Value, kept: &Value, at: &str) -> Result<(), String> {
             rows.try_for_each(|row| keeps(row, &kept[0], &format!("{at}[]")))
         }
         (kept, found) => {
-            let is = match found {
-                Value::Null => "null",
-                Value::Bool(_) => "boolean",
-                Value::Number(_) => "number",
-                Value::String(_) => "string",
-                Value::Array(_) => "array",
-                Value::Object(_) => "object",
-            };
+            let is = type_of(found);
             let types = kept.as_str().unwrap_or("another type");
-            check(types.split('|').any(|one| one == is), || {
-                format!("{at} is {found}, not {types}")
-            })
+            check(
+                types.split('|').any(|one| one == is || one == "any"),
+                || format!("{at} is {found}, not {types}"),
+            )
         }
     }
 }
@@ -107,8 +135,49 @@ fn make_files(dir: &Path) {
     }
 }
 
+fn read_json(file: &str) -> Value {
+    serde_json::from_slice(&fs::read(data_file(file)).unwrap()).unwrap()
+}
+
+/// Runs the commands that `answers.json` has for an archive, and holds them to `documents.json`.
+async fn assert_answers(cluster: &TestCluster, endpoints: &str, archive: &str) {
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let silent = silent.local_addr().unwrap().to_string();
+    let (mut shapes, mut broken) = (read_json("documents.json"), String::new());
+    for command in read_json("answers.json")[archive].as_array().unwrap() {
+        let line = command["run"].as_str().unwrap();
+        let filled = line
+            .replace("{dir}", cluster.dir().to_str().unwrap())
+            .replace("{silent}", &silent);
+        let words: Vec<_> = filled.split(' ').chain(["-o", "json"]).collect();
+        let output = cli(endpoints, &words).await;
+        if let Some(document) = command["prints"].as_str().filter(|_| is_recording())
+            && let Ok(found) = serde_json::from_str(&output.stdout)
+        {
+            learn(&found, &mut shapes[document]);
+        }
+        if let Err(why) = check_answer(&output, command, &shapes) {
+            broken += &format!("\ndos-cluster {line}: {why}\n{output:?}\n");
+        }
+    }
+    if is_recording() {
+        let documents = shapes.as_object().unwrap().iter();
+        let lines = Vec::from_iter(documents.map(|(name, it)| format!("  {name:?}: {it}")));
+        let text = format!("{{\n{}\n}}\n", lines.join(",\n"));
+        fs::write(data_file("documents.json"), text).unwrap();
+    }
+    assert!(broken.is_empty(), "{broken}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
-async fn exit_codes_and_json_are_what_scripts_of_55a07e0_expect() {
+async fn the_commands_for_jobs_run_and_backups_answer_as_in_the_last_release() {
+    let cluster = data::open("version-17.tar.xz", Some(Duration::ZERO)).await;
+    assert_answers(&cluster, &cluster.endpoints(), "version-17").await;
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_commands_for_servers_and_journals_answer_as_in_the_last_release() {
     let mut cluster = data::open("format-1.tar.xz", None).await;
     cluster.allow("was removed from cluster"); // a script removes a member that runs
     let dir = cluster.dir().to_owned();
@@ -124,24 +193,7 @@ async fn exit_codes_and_json_are_what_scripts_of_55a07e0_expect() {
         .map(|node| node.address())
         .collect::<Vec<_>>()
         .join(",");
-    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    let silent = silent.local_addr().unwrap().to_string();
-
-    let kept: Value = serde_json::from_str(include_str!("../../data/answers.json")).unwrap();
-    let shapes = &kept["documents"];
-    let mut broken = String::new();
-    for command in kept["commands"].as_array().unwrap() {
-        let line = command["run"].as_str().unwrap();
-        let filled = line
-            .replace("{dir}", dir.to_str().unwrap())
-            .replace("{silent}", &silent);
-        let words: Vec<_> = filled.split(' ').chain(["-o", "json"]).collect();
-        let output = cli(&endpoints, &words).await;
-        if let Err(why) = check_answer(&output, command, shapes) {
-            broken += &format!("\ndos-cluster {line}: {why}\n{output:?}\n");
-        }
-    }
-    assert!(broken.is_empty(), "{broken}");
+    assert_answers(&cluster, &endpoints, "format-1").await;
 
     let mut watch = cli::command();
     watch.args([
@@ -163,6 +215,7 @@ async fn exit_codes_and_json_are_what_scripts_of_55a07e0_expect() {
     let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines();
     let line = tokio::time::timeout(Duration::from_secs(30), lines.next_line()).await;
     let told = serde_json::from_str(&line.unwrap().unwrap().unwrap()).unwrap();
+    let shapes = read_json("documents.json");
     keeps(&told, &shapes["endpoint get"], "endpoint watch").unwrap();
     watch.kill().await.unwrap();
     cluster.finish().await;

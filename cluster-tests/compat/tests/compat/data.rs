@@ -77,10 +77,11 @@ fn unpack(archive: &str) -> TempDir {
     dir
 }
 
-/// Unpacks an archive and starts its three nodes. What they keep depends on the archive's `age`; with `None` they have today's date.
+/// Unpacks an archive and starts its nodes. What they keep depends on the archive's `age`; with `None` they have today's date.
 pub(crate) async fn open(archive: &str, age: Option<Duration>) -> TestCluster {
     let dir = unpack(archive);
-    let nodes: Vec<_> = (1..=3).map(|number| node(dir.path(), number)).collect();
+    let nodes = (1..=3).map(|number| node(dir.path(), number));
+    let nodes: Vec<_> = nodes.filter(|node| node.data_dir.exists()).collect();
     if let Some(age) = age {
         set_age(dir.path(), &nodes, age);
     }
@@ -99,7 +100,7 @@ pub(crate) async fn sh(cluster: &TestCluster, script: &str) -> String {
 }
 
 /// Whether `found` has everything of `expected`: it may have more keys, and more rows. The error names what is missing.
-fn has(found: &Value, expected: &Value, at: &str) -> Result<(), String> {
+pub(crate) fn has(found: &Value, expected: &Value, at: &str) -> Result<(), String> {
     match (found, expected) {
         (Value::Object(found), Value::Object(expected)) => {
             for (key, value) in expected {
@@ -389,6 +390,17 @@ async fn what_4bb2010_has_stored_opens_whole_and_stays_so() {
     cluster.finish().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn what_0e49346_has_stored_opens_whole_and_stays_so() {
+    let (cluster, _) = open_whole("version-17.tar.xz", Duration::ZERO).await;
+    assert_volume_with_undo(&cluster).await;
+    assert_savepoint_in(&cluster, "backup").await;
+    let script = "$BIN backup restore archive --key-file key shop/w1 --to archived >&2; diff -r --no-dereference files archived";
+    sh(&cluster, script).await;
+    assert_jobs(&cluster).await;
+    cluster.finish().await;
+}
+
 /// Checks that a backup or an archive has the savepoint of the job `count`.
 async fn assert_savepoint_in(cluster: &TestCluster, source: &str) {
     let script = format!(
@@ -429,11 +441,20 @@ async fn assert_volume_with_undo(cluster: &TestCluster) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_jobs_in_a_continuous_archive_of_4bb2010_are_restored() {
-    let dir = unpack("archive-jobs.tar.xz");
-    let node = TestNode::new(dir.path(), "n1", &[]);
+    restore_jobs("archive-jobs.tar.xz").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_jobs_in_a_continuous_archive_of_0e49346_are_restored() {
+    restore_jobs("version-17.tar.xz").await;
+}
+
+async fn restore_jobs(name: &str) {
+    let dir = unpack(name);
+    let node = TestNode::new(dir.path(), "new", &[]);
     let mut restore = cli::command();
     restore.current_dir(dir.path());
-    restore.args("backup restore archive --key-file key --data-dir n1".split(' '));
+    restore.args("backup restore archive --key-file key --data-dir new".split(' '));
     let _ = cli::run(restore, &[]).await.done();
 
     let cluster = TestCluster::stored(dir, vec![node]).await;

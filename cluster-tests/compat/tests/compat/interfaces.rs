@@ -1,8 +1,10 @@
-//! What 55a07e0 offered over the network: gRPC, HTTP, and metrics.
+//! What the last release offered: gRPC, HTTP, metrics, and the flags in its help.
 
 use std::{collections::BTreeSet, process::Stdio, time::Duration};
 
-use dos_cluster_tests::{TestCluster, cli, eventually, http, ports, raw};
+use dos_cluster_tests::{
+    TestCluster, cli, eventually, http, mounts, needs, ports, raw, wait::check,
+};
 use prost::Message;
 use prost_types::{
     DescriptorProto, EnumDescriptorProto, FileDescriptorProto,
@@ -12,6 +14,8 @@ use tonic_reflection::pb::v1::{
     ServerReflectionRequest, server_reflection_client::ServerReflectionClient,
     server_reflection_request::MessageRequest, server_reflection_response::MessageResponse,
 };
+
+use crate::{data::sh, data_file, is_recording};
 
 /// What a node answers to one question about its own interface.
 async fn reflect(address: &str, question: MessageRequest) -> MessageResponse {
@@ -138,7 +142,11 @@ async fn metrics(address: &str) -> BTreeSet<String> {
         .filter(|line| line.starts_with("# TYPE"))
         .map(str::to_owned);
     let samples = http::samples(&text).into_keys();
-    let samples = samples.map(|name| name.split("{le=").next().unwrap().to_owned());
+    let without_bucket = |name: String| {
+        let bucket = name.find("{le=").or(name.find(",le="));
+        name[..bucket.unwrap_or(name.len())].to_owned()
+    };
+    let samples = samples.map(without_bucket);
     types.chain(samples).collect()
 }
 
@@ -171,8 +179,88 @@ async fn metrics_of(cluster: &TestCluster, arguments: &[&str]) -> BTreeSet<Strin
     found
 }
 
+/// The metrics of a `run` whose program has started.
+async fn run_metrics(cluster: &TestCluster) -> BTreeSet<String> {
+    let address = ports::free_address();
+    let script = format!(
+        "unshare -m $BIN run shop/db --dir host --http-listen {address} -- \
+         sh -c 'touch started; until [ -e measured ]; do sleep 0.1; done'"
+    );
+    let measure = async {
+        eventually("the program starts", Duration::from_secs(60), async || {
+            check(cluster.dir().join("started").exists(), String::new)
+        })
+        .await;
+        let found = metrics(&address).await;
+        std::fs::write(cluster.dir().join("measured"), "").unwrap();
+        found
+    };
+    tokio::join!(sh(cluster, &script), measure).1
+}
+
+/// The lines of a file in `data` that were not `found`.
+fn lost(file: &str, found: &BTreeSet<String>) -> Vec<String> {
+    if is_recording() {
+        let lines: String = found.iter().flat_map(|line| [line, "\n"]).collect();
+        std::fs::write(data_file(file), lines).unwrap();
+    }
+    let kept = std::fs::read_to_string(data_file(file)).unwrap();
+    let gone = kept.lines().filter(|line| !found.contains(*line));
+    gone.map(|line| format!("{file}: {line}")).collect()
+}
+
+/// Adds a line for each flag in a command's help, and for each of its variables and named values. Returns the subcommands.
+fn read_help(command: &str, help: &str, lines: &mut BTreeSet<String>) -> Vec<String> {
+    let (mut subcommands, mut flag, mut heading) = (Vec::new(), "", "");
+    let mut add = |flag: &str, detail: &str| {
+        lines.insert(format!("{command} {flag} {detail}").trim().to_owned());
+    };
+    for line in help.lines() {
+        let text = line.trim_start();
+        let mut words = text.split([' ', ',']);
+        match line.len() - text.len() {
+            0 if text.ends_with(':') => heading = text,
+            0 => {}
+            _ if heading.starts_with("Example") || heading == "Exit codes:" => break,
+            2 | 6 if text.starts_with('-') => {
+                for name in words.filter(|it| it.starts_with('-')) {
+                    flag = name;
+                    add(flag, "");
+                }
+            }
+            2 if help.contains("<COMMAND>\n") && !heading.starts_with("Arguments") => {
+                subcommands.extend(words.next().map(|it| format!("{command} {it}")));
+            }
+            2 => flag = words.next().unwrap(),
+            10 if text.starts_with("[env: ") => add(flag, text),
+            10 if text.starts_with("- ") => add(flag, text[2..].split(':').next().unwrap()),
+            _ => {
+                let values = text.strip_prefix("[possible values: ");
+                for value in values.iter().flat_map(|it| it.split([' ', ',', ']'])) {
+                    add(flag, value);
+                }
+            }
+        }
+    }
+    subcommands
+}
+
+#[tokio::test]
+async fn the_help_has_every_command_and_flag_of_the_last_release() {
+    let (mut commands, mut found) = (vec![String::new()], BTreeSet::new());
+    while let Some(command) = commands.pop() {
+        let mut help = cli::command();
+        help.args(command.split_whitespace()).arg("--help");
+        let help = cli::run(help, &[]).await.done().stdout;
+        commands.extend(read_help(&command, &help, &mut found));
+        commands.retain(|it| !it.ends_with(" help"));
+    }
+    let lost = lost("flags.txt", &found);
+    assert!(lost.is_empty(), "lost:\n{}", lost.join("\n"));
+}
+
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_that_55a07e0_served_is_lost() {
+async fn nothing_that_the_last_release_served_is_lost() {
     let cluster = TestCluster::start(1).await;
     let node = &cluster.nodes[0];
     let directory = cluster.dir().join("mirrored");
@@ -193,32 +281,15 @@ async fn nothing_that_55a07e0_served_is_lost() {
         metrics_of(&cluster, &["gateway", "--listen", "127.0.0.1:0"]).await,
         metrics_of(&cluster, &mirror).await,
     );
-    let lists = [
-        (
-            "gRPC",
-            include_str!("../../data/grpc.txt"),
-            offered(node.address()).await,
-        ),
-        (
-            "metrics of a node",
-            include_str!("../../data/node-metrics.txt"),
-            metrics(&node.addresses.http).await,
-        ),
-        (
-            "metrics of a gateway",
-            include_str!("../../data/gateway-metrics.txt"),
-            gateway,
-        ),
-        (
-            "metrics of a mirror",
-            include_str!("../../data/mirror-metrics.txt"),
-            mirror,
-        ),
-    ];
-    let mut lost = Vec::new();
-    for (what, kept, found) in lists {
-        let gone = kept.lines().filter(|line| !found.contains(*line));
-        lost.extend(gone.map(|line| format!("{what}: {line}")));
+    let mut lost = [
+        lost("grpc.txt", &offered(node.address()).await),
+        lost("node-metrics.txt", &metrics(&node.addresses.http).await),
+        lost("gateway-metrics.txt", &gateway),
+        lost("mirror-metrics.txt", &mirror),
+    ]
+    .concat();
+    if mounts::are_allowed() && needs::has_fuse() {
+        lost.extend(self::lost("run-metrics.txt", &run_metrics(&cluster).await));
     }
     for (path, word) in [
         ("/livez", "ok"),

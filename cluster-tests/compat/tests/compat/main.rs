@@ -8,7 +8,17 @@
 
 mod archive;
 mod commands;
+mod crashed;
 mod data;
 mod interfaces;
 mod settings;
 mod upgrade;
+
+/// Whether `make record-release` runs the tests. They then rewrite their files in `data`.
+fn is_recording() -> bool {
+    std::env::var_os("DOS_TEST_RECORD").is_some()
+}
+
+fn data_file(name: &str) -> std::path::PathBuf {
+    [env!("CARGO_MANIFEST_DIR"), "data", name].iter().collect()
+}

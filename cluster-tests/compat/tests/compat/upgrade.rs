@@ -37,6 +37,7 @@ fn release_knows(version: ClusterVersion) -> bool {
         Some("0.3.0") => version <= ClusterVersion::CONTROL,
         Some("0.4.0") => version <= ClusterVersion::XATTRS,
         Some("0.5.0") => version <= ClusterVersion::JOBS,
+        Some("0.6.0") => version <= ClusterVersion::DEPLOY_RECORDS,
         other => panic!("add the cluster version of release {other:?} here"),
     }
 }
@@ -427,11 +428,12 @@ async fn a_volume_is_upgraded_under_load_and_its_base_is_shared_without_a_copy()
 }
 
 /// Waits until the archive has all that is committed now, without a gap.
-async fn is_archived(cluster: &TestCluster) {
-    let applied = cluster.status(0).await.unwrap().applied_index;
+pub(crate) async fn is_archived(cluster: &TestCluster) {
+    let leader = cluster.leader().await;
+    let applied = cluster.status(leader).await.unwrap().applied_index;
     eventually("the archive catches up", SETTLE_WITHIN, async || {
         let uploads = cluster
-            .status(0)
+            .status(leader)
             .await?
             .archive
             .and_then(|it| it.uploads)

@@ -13,6 +13,10 @@ class RolledBack(Error):
     """The job has gone back to a checkpoint. Resume the worker."""
 
 
+class FileChanged(Error):
+    """A file has changed during `checkpoint`. Pause its writer, and repeat the call."""
+
+
 class Unavailable(Error):
     """The cluster cannot be reached, or has no quorum. The call has changed nothing."""
 
