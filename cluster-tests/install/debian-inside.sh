@@ -102,7 +102,17 @@ check 'the service restarts' systemctl restart dos-cluster
 check 'it answers the admin' dos-cluster --endpoints 127.0.0.1:7420 --identity certs/admin.pem member list
 cd "$OLDPWD"
 
-step 'purged, it leaves nothing'
+step 'purged, it keeps the data, with which it goes on when it is installed again'
+apt purge dos-cluster
+check 'it says where the data is' has "$(cat /tmp/said)" 'is kept in /var/lib/dos-cluster'
+apt install /dos-cluster.deb
+check 'the service runs again' until_true status_has 'running as n1'
+
+step 'purged without data, it leaves nothing'
+apt remove dos-cluster
+rm -r /var/lib/dos-cluster
+apt install /dos-cluster.deb
+check 'the service waits' until_true status_has waiting
 apt purge dos-cluster
 for path in /etc/dos-cluster.toml /var/lib/dos-cluster /usr/share/doc/dos-cluster /etc/systemd/system/multi-user.target.wants/dos-cluster.service; do
 	check "$path is gone" test ! -e "$path"
