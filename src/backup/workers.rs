@@ -19,7 +19,7 @@ use crate::{
     },
     codec::wire,
     console::{Context, Failure, Progress, cannot, exit::or_what_is_there},
-    domain::{JournalKind, RestorePoint, WorkerRef},
+    domain::{JournalKind, Rejected, RestorePoint, WorkerRef},
     env::fs,
     node::backup::{OfflineNode, OldCluster, Restoring},
 };
@@ -172,6 +172,7 @@ async fn restore_opened(
     let restored = match when.map(|when| Earlier {
         when,
         until_unix_ms,
+        nearest: false,
     }) {
         None if only.is_empty() => extract(client, made_at_unix_ms, options)
             .await
@@ -247,6 +248,13 @@ async fn try_worker(
         Ok(mut report) => {
             report.refused.retain(|path| !is_unmapped(&path.why));
             Ok(WorkerRow::of(worker, &report))
+        }
+        // A worker whose directory is scanned has no state before its first checkpoint.
+        Err(error) if matches!(error.rejected(), Some(Rejected::NoRecoveryLine { .. })) => {
+            Ok(WorkerRow {
+                worker: worker.to_string(),
+                ..WorkerRow::default()
+            })
         }
         Err(error) if matches!(error.kind(), ErrorKind::Verification | ErrorKind::Rejected) => {
             Ok(WorkerRow {

@@ -130,8 +130,12 @@ impl Drop for Directory {
 }
 
 /// Copies the files of a directory of `run`, or of a bare volume, into the missing or empty directory `to`. Returns their number, and
-/// whether the volume is known to be intact.
-pub(crate) async fn export(dir: &Path, to: &Path) -> Result<(u64, bool), ClientError> {
+/// whether the volume is known to be intact. One that may not be is refused without `allow_torn`.
+pub(crate) async fn export(
+    dir: &Path,
+    to: &Path,
+    allow_torn: bool,
+) -> Result<(u64, bool), ClientError> {
     let no_volume = || {
         ClientError::unusable(
             dir,
@@ -163,6 +167,15 @@ pub(crate) async fn export(dir: &Path, to: &Path) -> Result<(u64, bool), ClientE
         return Err(no_volume());
     }
     let is_intact = LocalVolume::is_intact(&volume).unwrap_or(false);
+    if !is_intact && !allow_torn {
+        return Err(ClientError::Refused {
+            what: format!("export {}", dir.display()),
+            why: "the directory was in use when its host or its disk went down, so its files may \
+                  be torn and may lack synced writes. `dos-cluster restore --copy` gives the \
+                  cluster's files. To export these files as they are, add --allow-torn"
+                .into(),
+        });
+    }
     let failed = |e| ClientError::local("export to", to, e);
     if is_inside(to, &locked.path) {
         return Err(ClientError::unusable(

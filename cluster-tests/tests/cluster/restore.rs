@@ -11,13 +11,15 @@ use std::{
 use bytes::{Bytes, BytesMut};
 use dos_cluster::{
     client::{
-        AppendOptions, AppendStream,
+        AppendOptions, AppendStream, Job, JobWorker, ResumeOptions,
         restore::{JobRestoreOptions, RestoreOptions, RestoreProgress},
     },
     codec::ops::{Op, OpRecord, encode},
     domain::{Epoch, JournalKind, Offset},
 };
-use dos_cluster_tests::{CliOutput, TestCluster, cli, pattern, phase, raw};
+use dos_cluster_tests::{
+    CliOutput, TestCluster, cli, eventually, pattern, phase, raw, wait::check,
+};
 
 use crate::journal;
 
@@ -403,5 +405,67 @@ async fn an_interrupted_restore_of_a_removed_job_is_finished_by_the_next() {
         done(&["checkpoint", "commit", worker, "3", "--epoch", epoch.trim()]).await;
     }
     assert_eq!(restored().await, "job/a 0:3, job/b 0:3");
+    cluster.finish().await;
+}
+
+/// After a checkpoint, the journal of a scanned directory may have only some of the changes.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_latest_state_of_a_scanned_worker_is_its_newest_checkpoint() {
+    let cluster = TestCluster::start(1).await;
+    let sh = async |script: &str| {
+        let dir = cluster.dir().display();
+        let script = format!("set -e; cd '{dir}'; rm -rf out; {script}");
+        crate::shell::pipeline(&cluster, &script).await
+    };
+    let coins = async |command: &str| {
+        let script = format!("$dos {command} --to out >&2; echo $(cat out/left out/right)");
+        sh(&script).await.done().stdout
+    };
+    let resume = async |name: &str, scan| {
+        let job = Job::new(
+            &cluster.client(),
+            name.parse().unwrap(),
+            ["w".parse().unwrap()],
+        );
+        let mut options = ResumeOptions::default();
+        options.scan = scan;
+        let directory = cluster.dir().join(name);
+        let worker = job.resume_with("w".parse().unwrap(), &directory, options);
+        Box::pin(worker).await.unwrap()
+    };
+    let write = async |worker: &JobWorker, name, coins: &str| {
+        let files = worker.files();
+        files.replace(name, coins.as_bytes()).unwrap();
+        let is_durable = async || check(files.lag_bytes() == 0, || "it lags".into());
+        eventually("the write is durable", Duration::from_secs(60), is_durable).await;
+    };
+
+    phase("there is no state before the first checkpoint");
+    let (scanned, plain) = (resume("scanned", true).await, resume("plain", false).await);
+    for worker in [&scanned, &plain] {
+        write(worker, "left", "50\n").await;
+        write(worker, "right", "50\n").await;
+    }
+    let early = sh("$dos restore scanned/w --copy --to out").await;
+    let _ = early.exits_with(4, &["no recovery line"]);
+    let _ = sh("$dos backup create early; $dos backup verify early --restore")
+        .await
+        .done();
+
+    phase("the cluster gets one half of a transfer");
+    for worker in [&scanned, &plain] {
+        worker.checkpoint().await.unwrap();
+        std::fs::write(worker.files().path().join("right"), "80\n").unwrap();
+        write(worker, "left", "20\n").await;
+    }
+    assert_eq!(coins("restore plain/w --copy").await, "20 50\n");
+    assert_eq!(coins("restore scanned/w --copy").await, "50 50\n");
+    let _ = sh("$dos backup create full").await.done();
+    assert_eq!(coins("backup restore full scanned/w").await, "50 50\n");
+
+    phase("after a takeover, only the records show that the directory was scanned");
+    let _ = sh("$dos worker takeover scanned/w").await.done();
+    assert_eq!(coins("restore scanned/w --copy").await, "50 50\n");
+    assert_eq!(coins("restore scanned/w").await, "50 50\n");
     cluster.finish().await;
 }

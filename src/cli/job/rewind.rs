@@ -31,6 +31,9 @@ use crate::{
     quote::quoted,
 };
 
+const BRING_BACK: &str =
+    "bring each removed worker back with `dos-cluster run`, then repeat this command";
+
 /// Return all workers of a job to a savepoint, or to one earlier moment
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -48,6 +51,9 @@ pub(super) struct Rewind {
     /// A savepoint; or a time for workers of `run`, and a checkpoint for others
     #[arg(long, value_name = "NAME|TIME|ID", value_parser = when::at)]
     at: At,
+    /// If the job's state at that time is not known, take each worker's closest earlier one, and leave out removed workers
+    #[arg(long)]
+    nearest: bool,
     /// How long to wait until the programs have stopped, and until they serve again
     #[arg(long, value_name = "DURATION", value_parser = positive_duration, default_value = "10m")]
     wait: Duration,
@@ -147,9 +153,10 @@ impl Attempt<'_> {
         self.flags.ask(self.context, &question).await?;
         self.check(&when).await?;
 
+        let nearest = if self.flags.nearest { " --nearest" } else { "" };
         let again = format!(
             "{}, to finish the rewind",
-            self.flags.command(&when.to_string())
+            self.flags.command(&format!("{when}{nearest}"))
         );
         let stopping = self
             .step(RewindStep::Stop)
@@ -239,44 +246,57 @@ impl Attempt<'_> {
                 .locate(&self.workers[0], when, None)
                 .await?
                 .asked;
-            self.locate_all(&when).await.map(|_| when)
+            self.locate_all(&when).await.map(|all| (when, all))
         };
-        let when = located.await.map_err(|it| {
+        let (when, located) = located.await.map_err(|it| {
             it.try_next(
                 "dos-cluster worker rm JOB/WORKER, if that worker was added \
                 after the time of --at",
             )
         })?;
 
-        let since_ms = match when {
-            When::At(unix_ms) => unix_ms,
-            _ => savepoint.as_ref().map_or(0, |it| it.unix_ms),
-        };
-        for stat in self
-            .client
-            .list_workers(Some(job), Floor::Linearizable)
-            .await?
-            .workers
-        {
-            if stat.lease.is_some() && stat.retired_at_unix_ms > Some(since_ms) {
-                let worker = worker_name(stat.worker.as_ref());
-                self.context.output.warn(&format!(
-                    "warning: {worker} was removed since then, and is not rewound"
-                ));
+        for (worker, located) in self.workers.iter().zip(located) {
+            if let Some(warning) = located.warning() {
+                self.context.output.warn(&format!("{warning} ({worker})"));
             }
         }
         if savepoint.is_some_and(|it| it.is_lost || it.workers != self.workers.len() as u64) {
             return Err(Failure::refused(format!(
                 "cannot {what}: the job no longer has all workers of savepoint {when}"
             ))
-            .try_next(
-                "bring each removed worker back with `dos-cluster run`, then repeat this command",
-            )
+            .try_next(BRING_BACK)
             .try_next(format!(
                 "dos-cluster worker rewind JOB/WORKER --at {when}, for each remaining worker instead"
             )));
         }
+
+        if let When::At(unix_ms) = when {
+            self.refuse_removed_since(unix_ms).await?;
+        }
         Ok(when)
+    }
+
+    /// Refuses to leave out a worker that was removed after this time, unless `--nearest` allows that.
+    async fn refuse_removed_since(&self, unix_ms: u64) -> Result<(), Failure> {
+        let job = &self.flags.job;
+        let listed = self.client.list_workers(Some(job), Floor::Linearizable);
+        for stat in listed.await?.workers {
+            if stat.lease.is_none() || stat.retired_at_unix_ms <= Some(unix_ms) {
+                continue;
+            }
+            let fact = format!(
+                "{} was removed since then",
+                worker_name(stat.worker.as_ref())
+            );
+            if !self.flags.nearest {
+                return Err(Failure::refused(format!("cannot rewind job {job}: {fact}"))
+                    .try_next(BRING_BACK)
+                    .try_next("the same with --nearest, to rewind only the remaining workers"));
+            }
+            let warning = format!("warning: {fact}, and is not rewound");
+            self.context.output.warn(&warning);
+        }
+        Ok(())
     }
 
     /// Finds corruption and short disks while the programs still run.
@@ -301,10 +321,8 @@ impl Attempt<'_> {
         let mut all = Vec::new();
         for worker in &self.workers {
             let located = self.client.locate(worker, when, None).await?;
-            if let Some(why) = located.inexact.as_ref().or(located.cut_doubt.as_ref()) {
-                return Err(Failure::refused(format!(
-                    "cannot rewind worker {worker} to {when}: {why}"
-                )));
+            if !self.flags.nearest {
+                located.require_exact(format!("rewind worker {worker}"))?;
             }
             all.push(located);
         }

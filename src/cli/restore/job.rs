@@ -10,10 +10,9 @@ use crate::{
         when::{At, saved_checkpoint},
     },
     client::{Client, Floor, history::When, restore::JobRestoreOptions},
-    codec::wire::{checkpoint_id_from_pb, worker_to_pb},
+    codec::wire::worker_to_pb,
     console::{Context, Exit, Failure, arguments::worker_name},
     domain::{JobName, WorkerRef},
-    pb,
 };
 
 #[derive(Debug, Serialize)]
@@ -60,18 +59,7 @@ impl Restore {
             Err(error) => return Err(explain(client, error).await),
         };
 
-        let retired = say_left_out(context, client, &job, &[]).await;
-        let checkpoint = restored.first().and_then(|it| it.1.checkpoint);
-        if let Some(id) = checkpoint.filter(|_| rollback.is_none()) {
-            for stat in retired
-                .iter()
-                .filter(|it| checkpoint_id_from_pb(it.newest_checkpoint).is_ok_and(|it| it >= id))
-            {
-                let worker = worker_name(stat.worker.as_ref());
-                context.output.warn(&format!("warning: {worker} was removed at or after checkpoint {id}, and is not restored; the job may need its state"));
-            }
-        }
-
+        say_left_out(context, client, &job, &[]).await;
         let workers = restored
             .into_iter()
             .map(|(worker, report)| Summary::of(&worker, report));
@@ -108,20 +96,16 @@ impl Restore {
         options.prefix = self.prefix;
         options.native = self.native;
         options.allow_empty = self.allow_empty;
+        options.skip_run_workers = self.skip_run_workers;
         Ok(options)
     }
 }
 
-/// Names the workers that a restore of their whole job leaves out, and returns the retired ones.
-async fn say_left_out(
-    context: &Context,
-    client: &Client,
-    job: &JobName,
-    restored: &[WorkerRef],
-) -> Vec<pb::WorkerStat> {
+/// Names the workers that a restore of their whole job leaves out: the removed ones, and those of --skip-run-workers.
+async fn say_left_out(context: &Context, client: &Client, job: &JobName, restored: &[WorkerRef]) {
     let listed = client.list_workers(Some(job), Floor::Linearizable).await;
     let Ok(listed) = listed else {
-        return Vec::new(); // the restore is done, and these are only notes
+        return; // the restore is done, and these are only notes
     };
     for stat in listed.workers.iter().filter(|stat| stat.lease.is_some()) {
         let worker = worker_name(stat.worker.as_ref());
@@ -144,5 +128,4 @@ async fn say_left_out(
             worker_name(first.worker.as_ref())
         ));
     }
-    retired
 }

@@ -63,6 +63,8 @@ With --copy, nobody is fenced and nothing changes in the cluster. For point-in-t
 worker of `run`, give a time in its retention window, which `dos-cluster worker show` prints as
 REACHES BACK TO: '10m ago', '09:14' or '2026-12-26 09:14:30' in local time, or RFC 3339.
 
+The latest state of a worker whose directory is scanned, as in Python, is its newest checkpoint.
+
 Otherwise it first fences the old instance of the worker, which can then write
 nothing more. With --at line or --at ID the journals in the cluster are truncated there, too, so
 that the new instance continues exactly from the restored state. Everything after that, newer
@@ -97,6 +99,9 @@ pub(super) struct Restore {
     /// With --all: if the job has never completed a checkpoint, empty all its journals
     #[arg(long, conflicts_with_all = ["name", "worker", "at", "dry_run"])]
     allow_empty: bool,
+    /// With --all: leave out the job's workers of `run`, instead of refusing the job
+    #[arg(long, conflicts_with_all = ["name", "worker"])]
+    skip_run_workers: bool,
     /// Directory for the files; it must be empty or missing
     #[arg(long, value_name = "DIR", value_parser = arguments::local_path())]
     to: PathBuf,
@@ -108,6 +113,9 @@ pub(super) struct Restore {
     /// [default: latest; with --all, line]
     #[arg(long, value_name = "latest|line|ID|TIME|NAME", value_parser = when::at)]
     at: Option<At>,
+    /// If the state at the time of --at is not known, take the closest earlier one
+    #[arg(long, requires = "at", requires = "copy")]
+    nearest: bool,
     /// Restore the state of the rollback with this rollback epoch, as `job rollback` printed it;
     /// refused if that rollback is over
     #[arg(long, value_name = "EPOCH", conflicts_with_all = ["all", "at", "copy"])]
@@ -223,7 +231,7 @@ impl Restore {
         if when.is_some() && !is_copy {
             return Err(needs_copy());
         }
-        let rollback_epoch = self.rollback;
+        let (rollback_epoch, nearest) = (self.rollback, self.nearest);
         let options = self.options(&worker, point, by)?;
         if is_dry {
             return Box::pin(dry_run(context, client, options, rollback_epoch)).await;
@@ -237,6 +245,7 @@ impl Restore {
         let earlier = when.map(|when| Earlier {
             when,
             until_unix_ms: None,
+            nearest,
         });
         let restored = match rollback_epoch {
             Some(epoch) => {
@@ -351,7 +360,6 @@ async fn say_if_it_runs_again(context: &Context, client: &Client, worker: &Worke
 fn verdict(context: &Context, summaries: &[Summary]) -> Result<Exit, Failure> {
     for summary in summaries {
         say_torn(context, summary);
-        say_unknown(context, summary);
         if let Some(legacy) = &summary.legacy {
             legacy.say(context, &summary.worker);
         }
@@ -360,6 +368,7 @@ fn verdict(context: &Context, summaries: &[Summary]) -> Result<Exit, Failure> {
             context.output.talk(&note);
         }
     }
+    summaries.iter().try_for_each(require_known_records)?;
     let mut incomplete = summaries
         .iter()
         .filter(|summary| !summary.refused.is_empty());
@@ -544,16 +553,19 @@ fn text(summary: &Summary) -> String {
     shown
 }
 
-fn say_unknown(context: &Context, summary: &Summary) {
-    for row in &summary.journals {
-        if row.unknown_records > 0 {
-            context.output.talk(&format!(
-                "note: skipped in journal {}: {} with a version or an operation that this release does not know",
-                row.journal,
-                counted(row.unknown_records, "record")
-            ));
-        }
-    }
+/// Fails if the replay has skipped a record, whose change the files then lack.
+fn require_known_records(summary: &Summary) -> Result<(), Failure> {
+    let Some(row) = summary.journals.iter().find(|it| it.unknown_records > 0) else {
+        return Ok(());
+    };
+    let message = format!(
+        "restore of worker {} is not complete: journal {} has {} with a version or an operation \
+         that this release does not know",
+        summary.worker,
+        row.journal,
+        counted(row.unknown_records, "record")
+    );
+    Err(Failure::error(message).try_next("the release that has written the journal"))
 }
 
 fn say_torn(context: &Context, summary: &Summary) {

@@ -47,6 +47,9 @@ pub(super) struct Rewind {
     /// A bookmark, a position, a checkpoint, or a time: '10m ago', '09:14' or '2026-12-26 09:14:30' in local time, or RFC 3339
     #[arg(long, value_name = "TIME|NAME|ID", value_parser = when::at)]
     at: At,
+    /// If the state at that time is not known, take the closest earlier one
+    #[arg(long)]
+    nearest: bool,
     /// How long to wait until the program serves again
     #[arg(long, value_name = "DURATION", value_parser = positive_duration, default_value = "10m")]
     wait: Duration,
@@ -148,18 +151,14 @@ impl Rewind {
                 ));
             }
         };
-        let exactly = async |when: &When| match client.locate(worker, when, None).await? {
-            Located {
-                inexact: Some(why), ..
-            } => Err(
-                Failure::refused(format!("cannot rewind worker {worker} to {when}: {why}"))
-                    .try_next(
-                        "the same command with --at set to one of the positions (pos:...) above",
-                    ),
-            ),
-            located => Ok(located),
+        let locate = async |when: &When| {
+            let located = client.locate(worker, when, None).await?;
+            if !self.nearest {
+                located.require_exact(format!("rewind worker {worker}"))?;
+            }
+            Ok::<_, ClientError>(located)
         };
-        let to = exactly(&when).await?;
+        let to = locate(&when).await?;
         if let Some(warning) = to.warning() {
             context.output.warn(&warning);
         }
@@ -178,7 +177,7 @@ impl Rewind {
             exact_time(to.unix_ms)
         );
         confirm(context, &question, &[&worker.to_string()]).await?;
-        exactly(&to.asked).await
+        Ok(locate(&to.asked).await?)
     }
 }
 

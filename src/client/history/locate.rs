@@ -5,7 +5,10 @@ use std::{fmt, time::Duration};
 use super::exact_time;
 use crate::{
     client::{Client, ClientError, volume::format},
-    domain::{CheckpointId, Offset, RestorePoint, WorkerRef},
+    domain::{
+        CheckpointId, Offset, RestorePoint, WorkerRef,
+        history::{Marks, SECOND_MS},
+    },
     env::time,
     pb::{self, Moment},
 };
@@ -60,13 +63,30 @@ pub(crate) struct Located {
 }
 
 impl Located {
-    /// What somebody must be told who gets a copy of these files.
+    /// Refuses files that may not be those of the time that was asked for, or that the job's other workers may not fit.
+    /// `what` is the action that was to use them, as in "rewind worker shop/db".
+    pub(crate) fn require_exact(&self, what: String) -> Result<(), ClientError> {
+        let why = match (&self.inexact, &self.cut_doubt) {
+            (Some(why), _) => format!("{why}. To take the earlier state, add --nearest"),
+            (None, Some(why)) => format!(
+                "the job's workers have no known common state at that time: {why}. To take each \
+                 worker's own state, add --nearest"
+            ),
+            (None, None) => return Ok(()),
+        };
+        Err(ClientError::Refused {
+            what: format!("{what} as of {}", self.asked),
+            why,
+        })
+    }
+
+    /// What somebody must be told who has accepted these files with `--nearest`.
     pub(crate) fn warning(&self) -> Option<String> {
         self.inexact
             .as_ref()
             .map(|why| {
                 format!(
-                    "warning: the copy is earlier than the requested time, {}: {why}",
+                    "warning: the files are from before the requested time, {}: {why}",
                     self.asked
                 )
             })
@@ -239,8 +259,11 @@ fn by_time(found: &pb::LocateResponse, asked: u64, until: Option<u64>) -> Result
     };
     let why = match exact {
         _ if found.is_doubtful && !found.doubt.is_empty() => Some(&*found.doubt),
-        Some(_) => found.is_doubtful.then_some(
-            "the servers' clocks disagreed then, so the state at that time is not known",
+        Some(_) if found.is_doubtful => {
+            Some("the servers' clocks disagreed then, so the state at that time is not known")
+        }
+        Some(_) => is_between_marks(asked, (before, found.next), until).then_some(
+            "the history of that time is thinned to whole minutes, or to whole hours after 30 days",
         ),
         None => (before.unix_ms != asked)
             .then_some("the individual changes of that period are no longer kept"),
@@ -282,6 +305,16 @@ fn by_time(found: &pb::LocateResponse, asked: u64, until: Option<u64>) -> Result
     })
 }
 
+/// Whether changes before the time `asked` may hide in the next mark. Old marks stand for a whole minute or hour each.
+fn is_between_marks(asked: u64, (before, next): (Moment, Option<Moment>), now: u64) -> bool {
+    let step = Marks::step_ms(now.saturating_sub(asked));
+    let begin = asked - asked % step;
+    step > SECOND_MS
+        && begin < asked
+        && before.unix_ms <= begin
+        && next.is_some_and(|it| it.unix_ms <= begin + step)
+}
+
 fn out_of_reach(found: &pb::LocateResponse, asked: u64, until: u64) -> String {
     let from = found
         .history
@@ -302,4 +335,35 @@ fn out_of_reach(found: &pb::LocateResponse, asked: u64, until: u64) -> String {
         exact_time(from.unwrap_or(0)),
         exact_time(until)
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_within_a_thinned_minute_with_changes_is_not_exact() {
+        const HOUR_S: u64 = 3600;
+        for (asked, before, next, now, is_exact) in [
+            (90, 59, 119, 2 * HOUR_S, false),
+            (90, 59, 119, HOUR_S, true),
+            (60, 59, 119, 2 * HOUR_S, true),
+            (90, 59, 121, 2 * HOUR_S, true),
+            (90, 90, 179, 2 * HOUR_S, true),
+            (120, 0, 179, 31 * 24 * HOUR_S, false),
+        ] {
+            let found = pb::LocateResponse {
+                unix_ms: Some(before * 1000),
+                now_unix_ms: now * 1000,
+                next: Some(Moment {
+                    position: 9,
+                    unix_ms: next * 1000,
+                }),
+                ..pb::LocateResponse::default()
+            };
+            let located = by_time(&found, asked * 1000, None).unwrap();
+            let checked = located.require_exact("copy".into());
+            assert_eq!(checked.is_ok(), is_exact, "{asked} at {now}: {checked:?}");
+        }
+    }
 }

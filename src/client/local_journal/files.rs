@@ -9,7 +9,7 @@ use crate::{
         identity::{self, WorkerIdentity},
         replay::{PathMap, ReplayError, Replayer},
     },
-    codec::ops::{Op, OpRecord},
+    codec::ops::{Op, OpRecord, SCANNED_TAG},
     domain::{JournalName, Offset},
     env::task,
 };
@@ -21,16 +21,18 @@ pub(in crate::client) struct Local {
     pub(in crate::client) files: Replayer,
     /// The files that the journal has made.
     pub(in crate::client) made: MadeFiles,
+    /// In a scanned directory, this is always [`SCANNED_TAG`].
     pub(in crate::client) next_tag: u64,
     /// Set when a change failed half way, so that journal and files differ.
     pub(in crate::client) broken: Option<ClientError>,
 }
 
 impl Local {
-    /// The next record. Changes are numbered from 1, but removals have no number.
+    /// The next record. Changes are numbered from 1, but removals have no number. In a scanned
+    /// directory, all records have the same tag.
     pub(in crate::client) fn record_of(&self, op: Op) -> OpRecord {
         let tag = match op {
-            Op::Remove { .. } => 0,
+            Op::Remove { .. } if self.next_tag != SCANNED_TAG => 0,
             _ => self.next_tag,
         };
         OpRecord { tag, op }
@@ -39,7 +41,7 @@ impl Local {
     /// Follows a record that is in the journal and in the files.
     pub(in crate::client) fn note_applied(&mut self, record: &OpRecord) {
         self.made.note(&record.op);
-        self.next_tag += u64::from(record.tag != 0);
+        self.next_tag += u64::from(![0, SCANNED_TAG].contains(&record.tag));
     }
 
     /// Appends a change that the files have already. Returns the journal's new length.

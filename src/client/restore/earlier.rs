@@ -23,6 +23,8 @@ pub(crate) struct Earlier {
     pub(crate) when: When,
     /// As for [`Client::locate`].
     pub(crate) until_unix_ms: Option<u64>,
+    /// Whether the nearest earlier state will do if the one of that time is not known.
+    pub(crate) nearest: bool,
 }
 
 impl Client {
@@ -74,6 +76,9 @@ impl Client {
         let located = self
             .locate(worker, &earlier.when, earlier.until_unix_ms)
             .await?;
+        if !earlier.nearest {
+            located.require_exact(format!("copy the files of worker {worker}"))?;
+        }
         let mut found = Found::find(&self.with_beginning(located.offset), options, goal).await?;
         let is_as_located = found.answer.journals.iter().any(|stat| {
             let is_volume = stat

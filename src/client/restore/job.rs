@@ -49,6 +49,8 @@ pub struct JobRestoreOptions {
     pub by: String,
     /// As in [`RollbackOptions::allow_empty`].
     pub allow_empty: bool,
+    /// Leave out the job's workers of `dos-cluster run`. Without this, a job that has one is refused.
+    pub skip_run_workers: bool,
 }
 
 impl JobRestoreOptions {
@@ -67,6 +69,7 @@ impl JobRestoreOptions {
             native: false,
             by: by.into(),
             allow_empty: false,
+            skip_run_workers: false,
         }
     }
 
@@ -253,7 +256,7 @@ impl Client {
             .list_workers(Some(job), Floor::Linearizable)
             .await?
             .workers;
-        // The workers of `run` have no checkpoint in common with the others.
+        options.refuse_run_workers(&listed)?;
         listed.retain(|it| it.lease.is_none());
         if listed.is_empty() {
             return Ok((Vec::new(), None));
@@ -267,7 +270,7 @@ impl Client {
         let is_removed = listed.iter().all(|it| it.retired_at_unix_ms.is_some());
         let is_at_removed_line = is_removed && options.point == RestorePoint::Line;
         let workers = match details.workers.is_empty() {
-            true => removal::last_workers(listed, is_at_removed_line),
+            true => removal::last_workers(listed.clone(), is_at_removed_line),
             false => options.named(&details.workers),
         };
         self.refuse_other_workers(job, &workers)?;
@@ -297,6 +300,9 @@ impl Client {
             let common = removal::newest_of_all(self, job, &workers).await?;
             options.point = RestorePoint::Checkpoint(common);
         }
+        options
+            .refuse_removed_workers(self, &listed, &workers)
+            .await?;
         Ok((workers, None))
     }
 

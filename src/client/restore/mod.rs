@@ -30,6 +30,7 @@ mod copy;
 mod earlier;
 mod fetch;
 mod job;
+mod left_out;
 mod legacy;
 mod listed;
 
@@ -44,6 +45,7 @@ mod rehearsal;
 mod removal;
 mod report;
 mod resume;
+mod scanned;
 mod segmented;
 mod space;
 mod staging;

@@ -23,7 +23,8 @@ pub struct RestoreOptions {
     pub worker: WorkerRef,
     /// The directory for the files. Must be empty or missing, unless `force` is given.
     pub to: PathBuf,
-    /// The state to restore.
+    /// The state to restore. The latest state of a [`Job`](crate::client::Job)'s worker whose directory is scanned is its newest
+    /// checkpoint.
     pub point: RestorePoint,
     /// Fetch only from this member, given by its node id or by the `host:port` of its client address. `None`: from all healthy
     /// members.
@@ -168,15 +169,7 @@ impl<'a> Restore<'a> {
         };
         let worker = Some(&self.options.worker);
         let now = self.client.list_journals(None, worker, Floor::Linearizable);
-        let now = now.await?.journals;
-        let cut = before
-            .iter()
-            .filter(|it| !now.iter().any(|now| it.is_uncut(now)));
-        let mut cut = cut.filter_map(|it| journal_from_pb(it.journal.clone()).ok());
-        match cut.find(|it| !is_fold_copy(it.journal.as_str().as_bytes())) {
-            Some(journal) => Err(ClientError::JournalCut { journal }),
-            None => Ok(()),
-        }
+        refuse_cut(before, &now.await?.journals)
     }
 
     /// Cuts a torn record off in the cluster; returns false when a checkpoint covers it. Without a takeover only the copy is cut.
@@ -202,6 +195,21 @@ impl<'a> Restore<'a> {
             bytes_done,
             bytes_total,
         });
+    }
+}
+
+/// Fails if a journal was cut between two listings.
+pub(super) fn refuse_cut(
+    before: &[pb::JournalStat],
+    now: &[pb::JournalStat],
+) -> Result<(), ClientError> {
+    let cut = before
+        .iter()
+        .filter(|it| !now.iter().any(|now| it.is_uncut(now)));
+    let mut cut = cut.filter_map(|it| journal_from_pb(it.journal.clone()).ok());
+    match cut.find(|it| !is_fold_copy(it.journal.as_str().as_bytes())) {
+        Some(journal) => Err(ClientError::JournalCut { journal }),
+        None => Ok(()),
     }
 }
 

@@ -26,6 +26,7 @@ use crate::{
 pub(in crate::client) struct Checked<'a> {
     restore: Restore<'a>,
     strategy: Strategy,
+    is_scanned: bool,
     needed: Vec<Needed>,
     in_segments: Segmented,
     created: Created,
@@ -49,6 +50,7 @@ impl<'a> Checked<'a> {
         Ok(Self {
             restore,
             strategy,
+            is_scanned: found.is_scanned,
             needed,
             in_segments,
             created,
@@ -120,7 +122,14 @@ impl<'a> Checked<'a> {
         mut taken: TakenOver,
     ) -> Result<RestoreReport, ClientError> {
         let worker = self.restore.options.worker.clone();
-        let finished = self.finish_taken(&mut taken).await;
+        let finished = async {
+            if let Strategy::Native(_) = self.strategy {
+                let restore = &self.restore;
+                Box::pin(restore.drop_unfinished_scan(&mut taken, self.is_scanned)).await?;
+            }
+            self.finish_taken(&mut taken).await
+        };
+        let finished = finished.await;
         finished.map_err(|error| takeover::after(&worker, taken.epoch, error))
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use crate::{
     client::{Client, ClientError, Floor, local_journal::SEGMENT_BYTES, volume::format::is_volume},
-    codec::ops::{Op, OpReader, OpenGroup, Record},
+    codec::ops::{Op, OpReader, OpenGroup, Record, SCANNED_TAG},
     domain::{JournalKind, JournalName, JournalRef, Offset, WorkerRef},
 };
 
@@ -55,8 +55,8 @@ pub(super) async fn of_library(
     Ok(found)
 }
 
-/// The cluster does not record who writes a journal, but its beginning tells: a `JournaledDir` of any release begins with a group, or
-/// numbers its changes from 1 and names files relative to its directory.
+/// The cluster does not record who writes a journal, but its beginning tells: a `JournaledDir` of any release begins with a group, is
+/// scanned, or numbers its changes from 1 and names files relative to its directory.
 async fn is_of_journaled_dir(
     client: &Client,
     journal: &JournalRef,
@@ -75,6 +75,7 @@ async fn is_of_journaled_dir(
         // The restore itself says what is wrong with a record.
         while let Ok(Some(record)) = reader.next_record() {
             match &record {
+                Record::Op { record, .. } if record.tag == SCANNED_TAG => return Ok(true),
                 Record::Op { record, .. } if matches!(record.op, Op::Remove { .. }) => {} // it has no number
                 Record::Op { record, .. } => {
                     return Ok(record.tag == 1 && !record.op.path().starts_with(b"/"));

@@ -7,10 +7,11 @@ use super::{
     legacy::{Legacy, Others, refuse_lone_cut},
     listed::{Listed, PlannedJournal, listed, padding_of, planned},
     native::Native,
-    options::{Restore, RestoreOptions},
+    options::{Restore, RestoreOptions, refuse_cut},
     owner::Created,
     pipeline::Sources,
     report::Replayed,
+    scanned,
     segmented::{self, Segmented},
     space::{Need, Needed},
     staging::{Numbered, Staging, fetched_bytes},
@@ -20,7 +21,10 @@ use super::{
 use crate::{
     client::{Client, ClientError, Floor, identity::Provenance, volume::format::is_volume},
     codec::wire,
-    domain::{Addresses, CheckpointId, JournalKind, JournalName, Offset, TakenOver, WorkerRef},
+    domain::{
+        Addresses, CheckpointId, JournalKind, JournalName, Offset, RestorePoint, TakenOver,
+        WorkerRef,
+    },
     pb,
 };
 
@@ -53,6 +57,8 @@ pub(super) struct Found {
     pub(super) strategy: Strategy,
     /// The checkpoint that the restore point means now; `None` for the latest bytes.
     pub(super) checkpoint: Option<CheckpointId>,
+    /// Whether the latest state was asked for, and the worker is known to be [`scanned`].
+    pub(super) is_scanned: bool,
     /// The journals to fetch.
     pub(super) journals: Vec<PlannedJournal>,
     /// All of its journals.
@@ -74,13 +80,30 @@ impl Found {
     ) -> Result<Self, ClientError> {
         let worker = &options.worker;
         let answer = client.list_journals(None, Some(worker), Floor::Linearizable);
-        let answer = match answer.await {
+        let mut answer = match answer.await {
             Ok(answer) => answer,
             Err(error) => return Err(suggest_known(client, worker, error).await),
         };
+        let strategy = Strategy::choose(client, options, &listed(answer.clone()), goal).await?;
+
+        // A restore that takes the worker over looks at the records afterwards, when they stay as they are.
+        let is_copy = matches!(goal, Goal::Copy(_));
+        let is_scanned = options.point == RestorePoint::Latest
+            && matches!(strategy, Strategy::Native(_))
+            && (scanned::was_resumed(client, worker).await?
+                || is_copy
+                    && scanned::has_scanned_record(client, worker, &answer.journals).await?);
+        let checkpoint = match is_scanned {
+            true => scanned::newest_checkpoint(client, worker).await?,
+            false => client.checkpoint_now(worker, options.point).await?,
+        };
+        match &checkpoint {
+            Some(checkpoint) if is_copy => reach(client, worker, &mut answer, checkpoint).await?,
+            None if is_copy && is_scanned => return Err(scanned::no_checkpoint(worker)),
+            _ => {}
+        }
+
         let mut listed = listed(answer.clone());
-        let strategy = Strategy::choose(client, options, &listed, goal).await?;
-        let checkpoint = client.checkpoint_now(worker, options.point).await?;
         let mut journals = planned(&listed, checkpoint.as_ref());
         // A checkpoint of a worker of `run` may be from before its last fold.
         for journal in &journals {
@@ -103,6 +126,7 @@ impl Found {
         Ok(Self {
             strategy,
             checkpoint: checkpoint.and_then(|found| wire::checkpoint_id_from_pb(found.id).ok()),
+            is_scanned,
             journals,
             listed,
             answer,
@@ -142,13 +166,17 @@ impl Found {
             .await
     }
 
-    /// Refuses the restore of a legacy worker that could not start, or with which its job could not go on.
+    /// Refuses the restore of a legacy worker that could not start, or with which its job could not go on. Also refuses a scanned
+    /// worker that has no checkpoint.
     pub(super) async fn preflight(
         &mut self,
         client: &Client,
         options: &RestoreOptions,
         others: Others,
     ) -> Result<(), ClientError> {
+        if self.is_scanned && self.checkpoint.is_none() && others == Others::GoOn {
+            return Err(scanned::no_checkpoint(&options.worker));
+        }
         let Strategy::Legacy(legacy) = &mut self.strategy else {
             return Ok(());
         };
@@ -157,6 +185,23 @@ impl Found {
         }
         Box::pin(legacy.preflight(client, options, &self.journals, others)).await
     }
+}
+
+/// Lists the journals again if the worker has made the checkpoint since they were listed. A copy would otherwise end before it.
+async fn reach(
+    client: &Client,
+    worker: &WorkerRef,
+    answer: &mut pb::ListJournalsResponse,
+    checkpoint: &pb::CheckpointStat,
+) -> Result<(), ClientError> {
+    if checkpoint.log_index <= answer.applied_index {
+        return Ok(());
+    }
+    let again = client.list_journals(None, Some(worker), Floor::Linearizable);
+    let again = again.await?;
+    refuse_cut(&answer.journals, &again.journals)?;
+    *answer = again;
+    Ok(())
 }
 
 impl Strategy {

@@ -28,6 +28,7 @@ use crate::{
 };
 pub use copy::CopyPoint;
 pub use resume::ResumeOptions;
+pub(super) use resume::resumed_by;
 pub use worker::JobWorker;
 
 /// How often a wait looks for a rollback that came before it.

@@ -77,9 +77,13 @@ impl Attempt {
     }
 }
 
-/// As the cluster records it with a rollback or a takeover.
-fn resumed_by(worker: &WorkerRef) -> String {
-    let by = format!("a new start of {}", worker.worker);
+/// As the cluster records it with a rollback or a takeover. A restore concludes from this text that
+/// the worker's directory is scanned, so it must not change.
+pub(in crate::client) fn resumed_by(worker: &WorkerRef) -> String {
+    shortened(&format!("a new start of {}", worker.worker))
+}
+
+fn shortened(by: &str) -> String {
     by[..by.floor_char_boundary(NAME_BYTES_MAX)].into()
 }
 
@@ -171,7 +175,11 @@ impl Job {
         directory: &Path,
         excludes: Option<Excludes>,
     ) -> Result<Option<JobWorker>, ClientError> {
-        let (client, by) = (&self.client, resumed_by(worker));
+        let client = &self.client;
+        let by = match excludes {
+            Some(_) => resumed_by(worker),
+            None => shortened(&format!("a start of {} without scans", worker.worker)),
+        };
         let force = self.may_replace(worker, directory).await?;
         let options = RestoreOptions {
             force,

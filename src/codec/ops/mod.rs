@@ -36,6 +36,12 @@ pub use super::incremental::Tail;
 /// finds most misread lengths at once instead of waiting for bytes that never come.
 pub const OP_RECORD_BYTES_MAX: u32 = 256 << 20;
 
+/// The tag of each record of a scanned directory. Such records make a state of the worker only
+/// where a checkpoint ends. Stored: never change it.
+pub(crate) const SCANNED_TAG: u64 = u64::from_be_bytes(*b"\0scanned");
+/// The bytes of a record up to the end of its tag.
+pub(crate) const TAG_END: usize = LENGTH_BYTES + HEADER_BYTES as usize;
+
 /// The only version there is.
 const VERSION: u8 = 0;
 /// Bytes of the length field.

@@ -100,6 +100,12 @@ async fn a_mistake_costs_nothing() {
     .await;
     b.fails(
         "$BIN checkpoint commit shop/other 1 --epoch 1 log=2; $BIN restore --job shop --all --to all",
+        4,
+        &["shop/db would be left out", "--skip-run-workers"],
+    )
+    .await;
+    b.fails(
+        "$BIN restore --job shop --all --skip-run-workers --to all",
         0,
         &["shop/db is left out"],
     )

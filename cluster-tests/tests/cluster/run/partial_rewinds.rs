@@ -9,7 +9,7 @@ use super::{
 };
 
 const DOUBT: &str = "rewound only some of the workers";
-const SOURCES: [&str; 2] = ["$BIN restore --copy", "sh a restore"];
+const SOURCES: [&str; 2] = ["$BIN restore --copy --nearest", "sh a restore"];
 
 async fn give(host: &Host, coins: [u32; 2]) {
     for (worker, coins) in ["a", "b"].into_iter().zip(coins) {
@@ -69,12 +69,15 @@ async fn a_time_within_a_rewind_of_a_job_gets_a_warning_or_a_refusal() {
     for script in [
         "sh a restore --data-dir new",
         "$BIN backup restore full --data-dir new",
-        "$BIN restore --copy bank/b --at now --to new",
+        "$BIN restore --copy bank/b --at now --to new --nearest",
         "sh a restore bank/b --at now --to new",
     ] {
         host.fails(&format!("rm -rf new; {script}"), 0, &[DOUBT])
             .await;
     }
+
+    let copy = "$BIN restore --copy bank/b --at now --to copy";
+    host.fails(copy, 4, &[DOUBT, "--nearest"]).await;
 
     phase("the rewind is repeated");
     host.sh("$BIN job rewind bank --at saved --yes").await;
@@ -98,8 +101,10 @@ async fn a_time_within_a_rewind_of_a_job_gets_a_warning_or_a_refusal() {
 
     phase("rewinds to that time");
     let rewind = |what| format!("$BIN {what} --at {within} --yes");
-    host.fails(&rewind("job rewind bank"), 4, &[DOUBT]).await;
-    host.fails(&rewind("worker rewind bank/b"), 0, &[DOUBT])
-        .await;
+    for what in ["job rewind bank", "worker rewind bank/b"] {
+        host.fails(&rewind(what), 4, &[DOUBT, "--nearest"]).await;
+        host.fails(&(rewind(what) + " --nearest"), 0, &[DOUBT])
+            .await;
+    }
     cluster.finish().await;
 }

@@ -106,6 +106,15 @@ async fn a_host_receives_what_has_changed(uploads_mib: u64) {
     phase("the other host loses its power");
     b.sh("sync -f /srv/below").await;
     cut_power(&b, second).await;
+    let export = "$BIN export --dir /srv/shop --to /srv/torn";
+    b.fails(export, 4, &["may be torn", "--allow-torn"]).await;
+    b.sh("test ! -e /srv/torn").await;
+    b.fails(
+        &format!("{export} --allow-torn; rm -r /srv/torn"),
+        0,
+        &["may be corrupt"],
+    )
+    .await;
     a.sh(&noise("db", 1, 1)).await;
     let newest = sum(&a).await;
     first.go_on();

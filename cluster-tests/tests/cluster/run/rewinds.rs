@@ -192,16 +192,23 @@ async fn thinned_history_gives_earlier_copies_and_only_exact_rewinds() {
     })
     .await;
     assert!(shown(&cluster).await["history"]["shortened_by"].is_null());
+    let copy = format!("{COPY} --at {three} --to out");
+    a.fails(&copy, 4, &["no longer kept", "--nearest"]).await;
     let copied = a
         .sh(&format!(
-            "{COPY} --at {three} --to out 2>&1 | grep -c 'copy is earlier'; cat out/orders"
+            "{copy} --nearest 2>&1 | grep -c 'before the requested time'; cat out/orders"
         ))
         .await;
     assert_eq!(copied, "1\ntwo\n");
     a.fails(
         &format!("$BIN worker rewind shop/db --yes --at {three}"),
         4,
-        &["no longer kept", "before it is pos:", "after it is pos:"],
+        &[
+            "no longer kept",
+            "before it is pos:",
+            "after it is pos:",
+            "--nearest",
+        ],
     )
     .await;
     assert!(

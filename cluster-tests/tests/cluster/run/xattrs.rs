@@ -176,12 +176,14 @@ async fn nobody_gains_or_loses_rights_at_the_edges_of_a_volume() {
 
     phase("a restore into a directory with an ACL");
     let copy = "$BIN restore shop/db --copy --path db --to /srv/out";
-    b.fails(
-        &format!("install -d -m 700 -g 3000 /srv/out; setfacl -m u:7:rwx /srv/out; {copy}"),
-        0,
-        &["--path=db --path=db-wal"],
-    )
-    .await;
+    let script = format!(
+        "install -d -m 700 -g 3000 /srv/out; setfacl -m u:7:rwx /srv/out; {copy} >&2; ls /srv/out"
+    );
+    assert_eq!(
+        b.sh(&script).await,
+        "db\ndb-wal\n",
+        "a database comes with its log"
+    );
     let rights = b
         .sh("getfacl -n /srv/out | grep -e group -e :7: | xargs")
         .await;

@@ -28,7 +28,7 @@ pub(in crate::client) use self::{
 use super::JournaledDir;
 use crate::{
     client::ClientError,
-    codec::ops::Op,
+    codec::ops::{Op, SCANNED_TAG},
     domain::JournalKind,
     env::{sync::Mutex, task},
 };
@@ -78,6 +78,7 @@ impl JournaledDir {
         excludes: Excludes,
         attributes: Vec<u8>,
     ) -> Result<(), ClientError> {
+        self.local().next_tag = SCANNED_TAG;
         let ops = self
             .identity
             .journals

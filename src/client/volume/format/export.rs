@@ -17,16 +17,12 @@ use super::{
 use crate::{
     client::{ClientError, files::next_data},
     env::fs::{self, File},
-    quote::quoted,
 };
 
 /// The target of the warnings about what plain files have not got. Commands without a log show them too.
 pub(crate) const LOSSES: &str = module_path!();
 /// Longest target of a symbolic link.
 const TARGET_BYTES_MAX: usize = 4096;
-
-/// What SQLite and DuckDB append to the name of a database for its log.
-const LOG_SUFFIXES: [&str; 4] = ["-wal", "-wal2", "-journal", ".wal"];
 
 /// How the content of files gets out of the volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,9 +55,7 @@ pub(crate) fn export(
     content: Content,
     only: &[PathBuf],
 ) -> Result<u64, ClientError> {
-    let tree = Tree::load(volume)?;
-    warn_of_logs(&tree, only);
-    let tree = tree.only(only)?;
+    let tree = Tree::load(volume)?.only(only)?;
     if tree.origin.is_none() && tree.entries().next().is_some() {
         return Err(ClientError::Refused {
             what: "write out the worker's files".into(),
@@ -126,29 +120,6 @@ pub(crate) fn export(
     }
     dropped.notes().for_each(|note| tracing::warn!("{note}"));
     Ok(tree.files())
-}
-
-/// Warns if a database is copied without the log that has its last transactions.
-fn warn_of_logs(tree: &Tree, only: &[PathBuf]) {
-    let mut logs = Vec::new();
-    for path in only {
-        for suffix in LOG_SUFFIXES {
-            let mut log = path.clone();
-            log.as_mut_os_string().push(suffix);
-            if tree.has(&log) && !only.iter().any(|it| log.starts_with(it)) {
-                logs.push(log);
-            }
-        }
-    }
-
-    if let Some(first) = logs.first() {
-        let flag = |path: &PathBuf| format!("--path={}", quoted(&path.to_string_lossy()));
-        let flags: Vec<_> = only.iter().chain(&logs).map(flag).collect();
-        tracing::warn!(
-            "{first:?} is left out, so its database may lack transactions or be corrupt; repeat this command with {} and an empty --to",
-            flags.join(" ")
-        );
-    }
 }
 
 /// Gives a file the mode and the attributes of an `old` one that it replaces. Where the old one has

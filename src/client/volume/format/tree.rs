@@ -421,20 +421,35 @@ impl Tree {
         Ok(())
     }
 
-    /// Whether there is an entry at a path. Follows no symbolic link.
-    pub(super) fn has(&self, path: &Path) -> bool {
-        let mut names = path.iter().map(|it| it.as_encoded_bytes());
-        names
-            .try_fold(ROOT, |parent, name| {
-                Some(self.name(self.find(parent, name)?).inode)
-            })
-            .is_some()
+    /// The logs that lie beside a file, if it is a database. They have its last transactions, or undo half of one.
+    fn logs_of(&self, path: &Path) -> impl Iterator<Item = PathBuf> {
+        /// What SQLite and DuckDB append to the name of a database.
+        const SUFFIXES: [&str; 4] = ["-wal", "-wal2", "-journal", ".wal"];
+        let log = move |suffix| {
+            let mut log = path.to_owned();
+            log.as_mut_os_string().push(suffix);
+            (self.has_file(path) && self.has_file(&log)).then_some(log)
+        };
+        SUFFIXES.into_iter().filter_map(log)
     }
 
-    /// Leaves only the entries at and below some paths, and the directories above them. Without paths all stay.
+    /// Whether a path names something other than a directory. Follows no symbolic link.
+    fn has_file(&self, path: &Path) -> bool {
+        let mut names = path.iter().map(|it| it.as_encoded_bytes());
+        let inode = names.try_fold(ROOT, |parent, name| {
+            Some(self.name(self.find(parent, name)?).inode)
+        });
+        inode
+            .and_then(|it| self.inode(it))
+            .is_some_and(|it| !it.is_dir())
+    }
+
+    /// Leaves only the entries at and below some paths, the directories above them, and the logs of databases among them. Without
+    /// paths all stay.
     pub(crate) fn only(mut self, paths: &[PathBuf]) -> Result<Self, ClientError> {
         let (mut kept, mut below) = (BTreeSet::new(), Vec::new());
-        for path in paths {
+        let logs: Vec<_> = paths.iter().flat_map(|it| self.logs_of(it)).collect();
+        for path in paths.iter().chain(&logs) {
             let mut inode = ROOT;
             for name in path {
                 let slot = self.find(inode, name.as_encoded_bytes()).ok_or_else(|| {
