@@ -27,6 +27,10 @@ pub enum Fault {
     Status(u16),
     /// Answers with this status, type and body.
     Answer(u16, &'static str, &'static str),
+    /// Answers as a file server does, with a page of this type and an `ETag`.
+    Page(&'static str),
+    /// Redirects it to `/moved` at the proxy itself.
+    Redirect,
     /// Answers with this status and error code of S3.
     Error(u16, &'static str),
     /// Refuses it unless it has a checksum, or with `false` if it has one.
@@ -301,6 +305,15 @@ async fn relay(client: TcpStream, port: u16, proxy: Arc<Mutex<Proxy>>) -> io::Re
             }
             Fault::Error(status, code) => return refuse(client, status, code, "no").await,
             Fault::Answer(status, kind, body) => return answer(client, status, kind, body).await,
+            Fault::Page(kind) => {
+                let kind = format!(
+                    "{kind}\r\netag: \"5f-9\"\r\nlast-modified: Thu, 01 Jan 1970 00:00:00 GMT"
+                );
+                return answer(client, 200, &kind, "Back soon").await;
+            }
+            Fault::Redirect => {
+                return answer(client, 307, "text/plain\r\nlocation: /moved", "").await;
+            }
             Fault::Status(status) => return answer(client, status, "text/plain", "").await,
         }
     };

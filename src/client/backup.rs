@@ -21,6 +21,9 @@ use crate::{
 const MAKE_WITHIN: Duration = Duration::from_mins(5);
 /// How long a member may take for the next part of a file; for the first one it may have to read the whole file.
 const SILENCE_MAX: Duration = Duration::from_mins(1);
+/// A member checks an image at least so fast.
+#[cfg(feature = "cli")]
+const CHECKED_BYTES_PER_S: u64 = 1 << 20;
 const OLDER: &str = "this server's version does not support backups: upgrade it";
 
 /// An image, and the member that has it.
@@ -170,6 +173,28 @@ impl Client {
             }),
             Err(failure) => Err(failure.into_error_at(&what, &source.address, SILENCE_MAX)),
         }
+    }
+
+    /// Has the member look for corruption in its image. Returns what is corrupt, if anything.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn check_backup(
+        &self,
+        source: &BackupSource,
+    ) -> Result<Option<String>, ClientError> {
+        let bytes: u64 = source.image.files.iter().map(|file| file.bytes).sum();
+        let limit = MAKE_WITHIN + Duration::from_secs(bytes / CHECKED_BYTES_PER_S);
+        let mut request = Request::new(pb::CheckBackupRequest {
+            id: source.image.id,
+        });
+        request.set_timeout(limit);
+        let channel = self.connections().for_calls(&source.address)?;
+        let mut stub = stub!(BackupsClient, channel);
+        let failure = match time::timeout(limit, stub.check(request)).await {
+            Ok(Ok(checked)) => return Ok(checked.into_inner().corruption),
+            Ok(Err(status)) => failure(&status),
+            Err(_) => Failure::timeout(limit),
+        };
+        Err(failure.into_error_at("check a backup", &source.address, limit))
     }
 
     /// Tells the member that the image is no longer needed.

@@ -19,7 +19,7 @@ use crate::{
     },
     pb,
     raft::{Group, make_image},
-    storage::{StorageError, wal::LogId},
+    storage::{StorageError, state, wal::LogId},
 };
 
 /// Most images that a node keeps.
@@ -46,6 +46,19 @@ impl HeldImage {
     pub(super) fn file(&self, name: &str) -> Option<PathBuf> {
         let known = self.files.iter().any(|file| file.name == name);
         known.then(|| self.dir.join(name))
+    }
+
+    /// Reads all records and journals, as a restore would. Returns what is corrupt, if anything. Blocks.
+    pub(super) fn find_corruption(&self) -> Result<Option<String>, StorageError> {
+        match state::verify(&self.dir) {
+            Ok(_) => Ok(None),
+            // The files of an image that was removed to make room are missing, and not corrupt.
+            Err(error) if !fs::exists(&self.dir).unwrap_or(true) => Err(error),
+            Err(
+                error @ (StorageError::StateDamaged { .. } | StorageError::JournalDamaged { .. }),
+            ) => Ok(Some(error.to_string())),
+            Err(error) => Err(error),
+        }
     }
 
     /// Keeps the image for a while from now on.

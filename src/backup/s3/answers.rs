@@ -1,18 +1,20 @@
-//! Checks the answers that object_store would believe: it takes any page with status 200 for an empty listing, and a cut one for a whole.
+//! Checks the answers that object_store would believe: it takes any page with status 200 for an empty listing, any page with an `ETag`
+//! for an object or a finished upload, and a cut listing for a whole one.
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
+use http::{Method, header};
 use http_body_util::{BodyExt, Limited};
 use object_store::{
     ClientOptions,
     client::{
-        HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
-        HttpService, ReqwestConnector,
+        HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
     },
 };
 use serde::Deserialize;
 
-use super::self_signed::SelfSigned;
+use super::{connection, self_signed::SelfSigned};
 
 /// A page has 1,000 keys of 1 KiB at most.
 const PAGE_BYTES_MAX: usize = 16 << 20;
@@ -23,17 +25,26 @@ const ARCHIVES: [&str; 2] = ["GLACIER", "DEEP_ARCHIVE"];
 #[derive(Debug, Clone, Default)]
 pub(super) struct Archived(pub(super) BTreeSet<String>);
 
+/// An answer that names another place for the request. It is not followed, so credentials go only to the configured endpoint.
+#[derive(Debug, thiserror::Error)]
+#[error("the endpoint redirects the request to {0}, and dos-cluster follows no redirect")]
+pub(super) struct Redirect(String);
+
 #[derive(Debug)]
-pub(super) struct Connector(pub(super) Option<SelfSigned>);
+pub(super) struct Connector {
+    /// The certificates of `AWS_CA_BUNDLE`.
+    pub(super) roots: Vec<reqwest::Certificate>,
+    pub(super) self_signed: Option<SelfSigned>,
+}
 
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let self_signed = self
-            .0
+            .self_signed
             .as_ref()
             .map(|it| Ok::<_, object_store::Error>((it.host.clone(), it.client(options)?)));
         Ok(HttpClient::new(Checked {
-            usual: ReqwestConnector::default().connect(options)?,
+            usual: connection::client(connection::trusting(&self.roots, options), options)?,
             self_signed: self_signed.transpose()?,
         }))
     }
@@ -51,6 +62,9 @@ impl HttpService for Checked {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let uri = request.uri();
         let is_listing = uri.query().is_some_and(|it| it.contains("list-type=2"));
+        // Requests for credentials come here too, and are not signed.
+        let is_signed = request.headers().contains_key("x-amz-content-sha256");
+        let is_change = is_signed && [Method::PUT, Method::DELETE].contains(request.method());
         let own = self
             .self_signed
             .as_ref()
@@ -59,28 +73,53 @@ impl HttpService for Checked {
             .map_or(&self.usual, |(_, client)| client)
             .execute(request)
             .await?;
-        let kind = answer.headers().get(http::header::CONTENT_TYPE);
+        if answer.status().is_redirection()
+            && let Some(location) = answer.headers().get(header::LOCATION)
+        {
+            // The query may have a signature.
+            let place = location.to_str().ok().and_then(|it| it.split('?').next());
+            let redirect = Redirect(place.unwrap_or("another place").into());
+            return Err(HttpError::new(HttpErrorKind::Decode, redirect));
+        }
+
         match answer.status().is_success() {
             true if is_listing => check_listing(answer).await,
-
-            true if kind.is_some_and(|it| it.as_bytes().starts_with(b"text/html"))
-                && has_foreign_body(&answer) =>
-            {
-                Err(wrong("a web page"))
-            }
+            true if is_change => check_empty(answer).await,
+            true if is_web_page(&answer) => Err(wrong("a web page")),
             _ => Ok(answer),
         }
     }
 }
 
-/// Some stores give their empty answers the type of a web page. An object has an `ETag`, whatever its type.
-fn has_foreign_body(answer: &HttpResponse) -> bool {
+/// Some stores give their empty answers the type of a web page, and some guess an object's type from its content. Such an object has
+/// an `ETag` and headers of S3. A file server gives its pages only the `ETag`.
+fn is_web_page(answer: &HttpResponse) -> bool {
     let headers = answer.headers();
+    let kind = headers.get(header::CONTENT_TYPE);
+    let is_object = headers.contains_key(header::ETAG)
+        && headers.keys().any(|it| it.as_str().starts_with("x-amz-"));
     answer.status() == 200
-        && !headers.contains_key(http::header::ETAG)
+        && kind.is_some_and(|it| it.as_bytes().starts_with(b"text/html"))
         && headers
-            .get(http::header::CONTENT_LENGTH)
+            .get(header::CONTENT_LENGTH)
             .is_none_or(|it| it != "0")
+        && !is_object
+}
+
+/// A store confirms an upload or a removal without a body. So whoever sends a body has not done the work.
+async fn check_empty(answer: HttpResponse) -> Result<HttpResponse, HttpError> {
+    let (head, body) = read_whole(answer).await?;
+    match body.trim_ascii().is_empty() {
+        true => Ok(HttpResponse::from_parts(head, body.into())),
+        false => Err(wrong("a page of its own, and not as an S3 store does")),
+    }
+}
+
+async fn read_whole(answer: HttpResponse) -> Result<(http::response::Parts, Bytes), HttpError> {
+    let (head, body) = answer.into_parts();
+    let body = Limited::new(body, PAGE_BYTES_MAX).collect().await;
+    let body = body.map_err(|error| HttpError::new_boxed(HttpErrorKind::Interrupted, error))?;
+    Ok((head, body.to_bytes()))
 }
 
 #[derive(Deserialize)]
@@ -102,11 +141,7 @@ struct Entry {
 }
 
 async fn check_listing(answer: HttpResponse) -> Result<HttpResponse, HttpError> {
-    let (mut head, body) = answer.into_parts();
-    let body = Limited::new(body, PAGE_BYTES_MAX).collect().await;
-    let body = body
-        .map_err(|error| HttpError::new_boxed(HttpErrorKind::Interrupted, error))?
-        .to_bytes();
+    let (mut head, body) = read_whole(answer).await?;
     let page: Page = quick_xml::de::from_reader(&body[..])
         .map_err(|_| wrong("something that is not a listing of S3 objects"))?;
     if page.is_truncated && page.next_continuation_token.is_empty() {

@@ -45,6 +45,8 @@ const RESUMED_BYTES_MIN: usize = 16 << 10;
 const FAST_BYTES_PER_S: u64 = 512 << 10;
 /// A server gives a slower transfer up.
 const SLOW_BYTES_PER_S: u64 = 32 << 10;
+/// How often a request is repeated after a refusal that may not be final.
+const DOUBTFUL_RETRIES_MAX: u32 = 4;
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
@@ -324,11 +326,31 @@ impl Bucket {
             .key
             .as_ref()
             .map_or(bytes_max, |_| sealing::sealed_max(bytes_max));
-        if let Some(Ok(whole)) = self.get(folder, name, bytes_max).await?.map(&check) {
-            return Ok(Some(Ok(whole)));
-        }
+        let is_wrong = match self.get(folder, name, bytes_max).await?.map(&check) {
+            Some(Ok(whole)) => return Ok(Some(Ok(whole))),
+            first => first.is_some(),
+        };
         time::sleep(PAUSE_MIN).await;
+        if is_wrong {
+            self.await_store(folder).await?;
+        }
         Ok(self.get(folder, name, bytes_max).await?.map(check))
+    }
+
+    /// Waits while the endpoint has content for a name that no object has. A proxy is then answering in place of the store.
+    async fn await_store(&self, folder: Folder) -> Result<(), Error> {
+        let path = self.path(folder, "no-such-object");
+        let probe = || async {
+            match self.store.get(&path).await {
+                Ok(_) => {
+                    let why = "the endpoint answers with a page of its own for every object";
+                    Err(Failure::new(Exit::CannotConnect, why).into())
+                }
+                Err(_) => Ok(()),
+            }
+        };
+        let what = format!("read from {}", self.url(folder, ""));
+        self.retry(what, self.timeout, probe).await
     }
 
     /// Whether a piece is there, and in no archive. A listing does not show all archives.
@@ -516,7 +538,7 @@ impl Bucket {
         request: impl Fn() -> F,
     ) -> Result<T, Error> {
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
-        let mut failing_since = None;
+        let (mut failing_since, mut doubtful) = (None, 0);
         loop {
             let is_transfer = within > self.timeout && !self.is_in_server;
             let answer = tokio::select! {
@@ -530,7 +552,10 @@ impl Bucket {
                 None => Failure::new(Exit::Timeout, format!("no answer within {within:?}")).into(),
             };
             let failing_for = failing_since.get_or_insert_with(Instant::now).elapsed();
-            if !refusal.may_pass() || failing_for >= self.timeout {
+            doubtful += u32::from(refusal.is_doubtful());
+            let may_pass =
+                refusal.may_pass() || refusal.is_doubtful() && doubtful <= DOUBTFUL_RETRIES_MAX;
+            if !may_pass || failing_for >= self.timeout {
                 return Err(refusal.into_error(&what));
             }
             time::sleep(backoff.pause()).await;

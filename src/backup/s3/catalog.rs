@@ -42,6 +42,11 @@ impl Condition {
     }
 }
 
+/// The name of the object that says that the member found no corruption in a backup's image.
+pub(super) fn sound(backup: &Stored) -> String {
+    format!("{}.sound", backup.name)
+}
+
 /// Stores the result of a check. Keys that may only read cannot, which is no reason to fail.
 pub(crate) async fn note(context: &Context, bucket: &Bucket, what: &str, found: Condition) {
     let name = found.of(&what);
@@ -92,6 +97,15 @@ impl Inventory {
             .get(&hash)
             .is_some_and(|it| *it == bytes || self.is_sealed && *it > 0)
             && !self.checks.contains(&Condition::Damaged.of(&hash))
+    }
+
+    /// Whether a backup can be read, and somebody has checked the records and journals in it.
+    pub(super) fn is_sound(&self, backup: &Stored) -> bool {
+        match self.condition(backup) {
+            Condition::Damaged | Condition::Archived => false,
+            Condition::Complete => self.checks.contains(&sound(backup)),
+            Condition::Verified | Condition::Restored => true,
+        }
     }
 
     pub(crate) fn condition(&self, backup: &Stored) -> Condition {

@@ -34,6 +34,7 @@ pub(super) struct Lock<'a> {
     renewed_unix_ms: Cell<u64>,
     /// Whether it may have expired since [`Lock::meets`].
     has_lapsed: Cell<bool>,
+    skew_s: Cell<u64>,
 }
 
 impl<'a> Lock<'a> {
@@ -51,6 +52,7 @@ impl<'a> Lock<'a> {
             replaced: Cell::default(),
             renewed_unix_ms: Cell::new(0),
             has_lapsed: Cell::new(true),
+            skew_s: Cell::new(0),
         };
         let result = tokio::select! {
             result = until_signal(Box::pin(work(&lock))) => result,
@@ -129,6 +131,8 @@ impl<'a> Lock<'a> {
                 "{url} was written but is not listed: backups need a store with consistent listings"
             ))
         })?;
+        let own_now = (self.renewed_unix_ms.get() / 1000).cast_signed();
+        self.skew_s.set(now.abs_diff(own_now));
         locks.retain(|lock| is_of(&lock.name, verb));
         // Only after a day, when its holder is surely not about to renew it.
         let old = locks
@@ -139,6 +143,11 @@ impl<'a> Lock<'a> {
             tracing::debug!("expired locks stay: {error}");
         }
         Ok(locks.iter().any(|lock| is_live(lock, now)))
+    }
+
+    /// How far this machine's clock was from the store's at the last [`Lock::meets`].
+    pub(super) fn skew_s(&self) -> u64 {
+        self.skew_s.get()
     }
 
     /// Does what is safe only under the lock, and gives up if that may have expired.

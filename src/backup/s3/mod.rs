@@ -15,6 +15,7 @@ mod address;
 mod answers;
 mod bucket;
 mod catalog;
+mod connection;
 mod download;
 mod lock;
 mod prune;

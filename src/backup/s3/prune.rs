@@ -183,7 +183,7 @@ async fn run(
 }
 
 /// Decides about the backups of one cluster, so that a new, empty cluster does not push out those of a lost one. Before any is
-/// given up, the newest good one is read; pieces that fail are added to `damaged`.
+/// given up, the newest good one and the newest sound one are read; pieces that fail are added to `damaged`.
 async fn decide(
     bucket: &Bucket,
     catalog: &mut Catalog,
@@ -196,15 +196,19 @@ async fn decide(
     loop {
         let fact = |of: &&Stored| (of.manifest.made_at_unix_ms, catalog.inventory.condition(of));
         let facts: Vec<_> = own.iter().map(fact).collect();
-        let reasons = keep.reasons(&facts);
-        let mut good = (0..own.len()).filter(|&at| facts[at].1 != Condition::Damaged);
-        let newest = good
-            .find(|&at| facts[at].1 >= Condition::Complete)
-            .map(|at| own[at]);
-        let removed = good.filter(|&at| reasons[at].is_empty()).map(|at| own[at]);
-        if let Some(newest) = newest
-            && let Some(hash) = find_damage(bucket, newest, removed).await?
-        {
+        let mut reasons = keep.reasons(&facts);
+        let sound = own.iter().position(|it| catalog.inventory.is_sound(it));
+        keep_sound(&mut reasons, &facts, sound);
+
+        let newest = facts.iter().position(|it| it.1 >= Condition::Complete);
+        let mut damage = None;
+        for kept in newest.into_iter().chain(sound).collect::<BTreeSet<_>>() {
+            let is_given_up =
+                |at: &usize| facts[*at].1 != Condition::Damaged && reasons[*at].is_empty();
+            let removed = (0..own.len()).filter(is_given_up).map(|at| own[at]);
+            damage = damage.or(find_damage(bucket, own[kept], removed).await?);
+        }
+        if let Some(hash) = damage {
             damaged.push(hash);
             let checks = &mut catalog.inventory.checks;
             checks.insert(Condition::Damaged.of(&hash));
@@ -225,6 +229,18 @@ async fn decide(
                 reasons,
             });
         return Ok(decisions.collect());
+    }
+}
+
+/// Keeps the newest backup that is known to be `sound`. If there is none, any backup may be the last good one.
+fn keep_sound(reasons: &mut [Vec<&'static str>], facts: &[(u64, Condition)], sound: Option<usize>) {
+    for (at, reasons) in reasons.iter_mut().enumerate() {
+        if reasons.is_empty() && facts[at].1 != Condition::Damaged {
+            match sound {
+                Some(sound) => reasons.extend((at == sound).then_some("newest checked")),
+                None => reasons.push("none is verified"),
+            }
+        }
     }
 }
 

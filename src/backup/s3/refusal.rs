@@ -4,6 +4,7 @@ use std::{error::Error as StdError, io};
 
 use rustls::CertificateError;
 
+use super::answers::Redirect;
 use crate::{
     backup::Error,
     console::{Exit, Failure},
@@ -132,6 +133,12 @@ impl Refusal {
         }
     }
 
+    /// Whether a few more attempts are worth it, although the answer looks final. Stores give the status 400, with codes of their
+    /// own, also to a request that has arrived short or is throttled.
+    pub(super) fn is_doubtful(&self) -> bool {
+        self.status == 400
+    }
+
     /// Whether the same request may succeed later.
     pub(super) fn may_pass(&self) -> bool {
         self.failure.exit != Exit::Refused || self.status == 404 && self.code.is_empty()
@@ -146,6 +153,7 @@ fn meaning(status: u16, code: &str, message: &str) -> (Exit, Option<&'static str
         | (_, 507) => "free space in the store, or raise the bucket's quota",
         ("NotImplemented", _) | (_, 501) => "a store that supports this request",
         ("RequestTimeout" | "SlowDown" | "InternalError" | "BadDigest" | "OperationAborted", _)
+        | ("IncompleteBody" | "ThrottlingException" | "KMS.ThrottlingException", _)
         | (_, 408 | 429 | 500..) => return (Exit::Unhealthy, None),
         ("NoSuchBucket", _) => "check the bucket's name, or create it first",
         ("InvalidBucketName", _) => "check the bucket's name",
@@ -200,6 +208,11 @@ fn without_answer(error: &object_store::Error) -> Failure {
     let causes: Vec<_> = causes.collect();
     if let Some(error) = causes.iter().find_map(|cause| cause.downcast_ref()) {
         return untrusted(error);
+    }
+    if let Some(redirect) = causes.iter().find_map(|it| it.downcast_ref::<Redirect>()) {
+        return Failure::refused(redirect.to_string())
+            .try_next(REGION)
+            .try_next("name that host in AWS_ENDPOINT_URL, if it is your store");
     }
     let cause = causes.last().map(ToString::to_string).unwrap_or_default();
     match cause {

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use object_store::{ClientConfigKey, ClientOptions, client::HttpClient};
+use object_store::{ClientOptions, client::HttpClient};
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
     client::{
@@ -53,26 +53,9 @@ impl SelfSigned {
             .expect("ring has them")
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(self.clone()));
-        let builder = reqwest::Client::builder()
-            .tls_backend_preconfigured(config.with_no_client_auth())
-            .https_only(true);
-        let client = match options.get_config_value(&ClientConfigKey::ProxyUrl) {
-            Some(url) => reqwest::Proxy::all(url).and_then(|proxy| {
-                let excluded = options.get_config_value(&ClientConfigKey::ProxyExcludes);
-                builder
-                    .proxy(
-                        proxy.no_proxy(excluded.and_then(|it| reqwest::NoProxy::from_string(&it))),
-                    )
-                    .build()
-            }),
-            None => builder.build(),
-        };
-        client
-            .map(HttpClient::new)
-            .map_err(|error| object_store::Error::Generic {
-                store: "S3",
-                source: error.into(),
-            })
+        let builder =
+            reqwest::Client::builder().tls_backend_preconfigured(config.with_no_client_auth());
+        super::connection::client(builder, options)
     }
 }
 
@@ -102,7 +85,6 @@ impl ServerCertVerifier for SelfSigned {
         ocsp: &[u8],
         time: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        // A redirect may lead this client to another host.
         if !self.accepted.contains(shown) || !names(shown, &name.to_str()) {
             return self
                 .usual

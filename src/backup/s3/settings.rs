@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use object_store::{
-    Certificate, ClientOptions,
+    ClientOptions,
     aws::{AmazonS3Builder, AmazonS3ConfigKey},
 };
 
@@ -54,26 +54,29 @@ impl Settings {
     pub(super) fn builder(&self, timeout: Duration) -> Result<AmazonS3Builder, Failure> {
         let endpoint = ENDPOINTS.iter().find_map(|name| self.0.get(*name));
         let is_plaintext = endpoint.is_some_and(|url| url.starts_with("http://"));
-        let mut options = ClientOptions::new()
+        let options = ClientOptions::new()
             .with_allow_http(is_plaintext)
             .with_no_system_certificates(is_plaintext && self.0.contains_key(KEYS[0]))
             // This includes the lookup of the name, which may take 5 s and more.
             .with_connect_timeout((timeout / 10 * 9).max(Duration::from_secs(5)))
             .with_timeout_disabled();
-        let mut self_signed = None;
+        let (mut roots, mut self_signed) = (Vec::new(), None);
         if let Some(path) = self.0.get("AWS_CA_BUNDLE") {
             fs::metadata(path).map_err(|error| cannot("read", path.as_ref(), &error))?;
             let bundle = Pem::read(path.as_ref()).and_then(|it| it.certificates());
             let bundle = bundle.map_err(|why| Failure::usage(format!("AWS_CA_BUNDLE: {why}")))?;
-            let roots = bundle.iter().flat_map(|der| Certificate::from_der(der));
-            options = roots.fold(options, ClientOptions::with_root_certificate);
+            roots.extend(
+                bundle
+                    .iter()
+                    .flat_map(|der| reqwest::Certificate::from_der(der)),
+            );
             self_signed = endpoint
                 .filter(|_| !is_plaintext)
                 .and_then(|url| SelfSigned::find(&bundle, url));
         }
         let mut builder = AmazonS3Builder::new()
             .with_client_options(options)
-            .with_http_connector(Connector(self_signed));
+            .with_http_connector(Connector { roots, self_signed });
         for (name, value) in &self.0 {
             if let Ok(key) = name.to_ascii_lowercase().parse::<AmazonS3ConfigKey>() {
                 builder = builder.with_config(key, value);

@@ -3,11 +3,12 @@
 use std::{collections::BTreeSet, convert::Infallible, mem, time::Duration};
 
 use anyhow::Context as _;
+use bytes::Bytes;
 
 use super::{
     ARCHIVE_ADVICE, TRANSFERS_MAX,
     bucket::{Bucket, Folder},
-    catalog::{Condition, Inventory},
+    catalog::{Condition, Inventory, sound},
     lock::{CREATE, Lock, PRUNE},
     stored::{Hash, PIECE_BYTES, Stored},
 };
@@ -22,6 +23,9 @@ use crate::{
 
 /// A member drops an image that nobody has read for a minute.
 const TOUCH_EVERY: Duration = Duration::from_secs(20);
+
+/// How far this machine's clock may be from the store's. Amazon's S3 allows the same.
+const SKEW_S_MAX: u64 = 15 * 60;
 
 /// Makes a backup; returns it, and the bytes that were uploaded.
 pub(crate) async fn create(context: &Context, bucket: &Bucket) -> Result<(Stored, u64), Failure> {
@@ -68,6 +72,7 @@ struct Upload<'a> {
 impl Upload<'_> {
     async fn run(&mut self, lock: &Lock<'_>, cluster: &str) -> Result<Stored, Failure> {
         self.take_stock(lock).await?;
+        require_right_clock(lock)?;
         let mut member = self.preferred_member(cluster).await?;
         let mut attempts = 0;
         loop {
@@ -90,6 +95,7 @@ impl Upload<'_> {
                     if condition != Condition::Damaged {
                         self.refuse_archived(&stored, condition).await?;
                         lock.guard(stored.write(self.bucket)).await?;
+                        self.note_check(&stored, source.image.can_check).await?;
                         return Ok(stored);
                     }
                     let address = &self.bucket.address;
@@ -109,6 +115,32 @@ impl Upload<'_> {
             self.say(&format!("note: trying again: {}", failure.message));
             time::sleep(PAUSE).await;
         }
+    }
+
+    /// Has the member look for corruption in the image that was uploaded, if its release can do that.
+    async fn check(&self, source: &BackupSource) -> Result<(), Failure> {
+        if !source.image.can_check {
+            return Ok(());
+        }
+        let Some(what) = self.client.check_backup(source).await? else {
+            return Ok(());
+        };
+        let address = &source.address;
+        let message =
+            format!("no backup was made: the data of server {address} is corrupt: {what}");
+        Err(Failure::new(Exit::Verification, message)
+            .try_next("dos-cluster status, which shows what is corrupt in the cluster")
+            .try_next("the same command, once the server has repaired its data"))
+    }
+
+    /// Tells `prune` whether it may give up older backups for this one.
+    async fn note_check(&self, stored: &Stored, is_checked: bool) -> Result<(), Failure> {
+        if !is_checked {
+            self.say("note: the server's release cannot check its data for corruption, so `backup prune` relies on this backup only after `backup verify`");
+            return Ok(());
+        }
+        let name = sound(stored);
+        Ok(self.bucket.put(Folder::Checks, &name, Bytes::new()).await?)
     }
 
     /// Fails if even the pieces that were just written are in an archive.
@@ -187,6 +219,8 @@ impl Upload<'_> {
             done += file.bytes;
         }
         self.await_transfers(0).await?;
+        // This comes last, so that it also finds what was corrupted during the upload.
+        self.check(source).await?;
         let last = image.last.context(
             "the server did not report the last Raft log entry that the backup includes",
         )?;
@@ -280,6 +314,18 @@ impl Upload<'_> {
             }
         }
         Ok(())
+    }
+}
+
+/// This machine's clock dates the backup. With a wrong date, restores and `prune` would take an older backup for the newest.
+fn require_right_clock(lock: &Lock<'_>) -> Result<(), Failure> {
+    match lock.skew_s() {
+        ..=SKEW_S_MAX => Ok(()),
+        skew_s => Err(Failure::refused(format!(
+            "no backup was made: the clocks of this machine and of the store differ by {}",
+            humantime::format_duration(Duration::from_secs(skew_s))
+        ))
+        .try_next("set the clock that is wrong")),
     }
 }
 

@@ -112,7 +112,7 @@ rules! {
     "Jobs/ResetRetention" => Admin audited, |r: ResetRetention| other(&r.job);
 
     "Backups/Begin" => Backup audited;
-    "Backups/Read" | "Backups/End" | "Backups/Record" => Backup;
+    "Backups/Read" | "Backups/Check" | "Backups/End" | "Backups/Record" => Backup;
 
     "Cluster/Status" => AnyRole;
     "Cluster/Init" => Admin audited, |r: InitRequest| other(r.addresses.join(","));

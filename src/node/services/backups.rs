@@ -74,6 +74,7 @@ impl pb::backups_server::Backups for Backups {
                 index: image.last.index,
             }),
             files: image.files.clone(),
+            can_check: true,
         }))
     }
 
@@ -126,6 +127,19 @@ impl pb::backups_server::Backups for Backups {
             }
         };
         Ok(Response::new(Box::pin(parts)))
+    }
+
+    async fn check(
+        &self,
+        request: Request<pb::CheckBackupRequest>,
+    ) -> Result<Response<pb::CheckBackupResponse>, Status> {
+        let image = self.image(request.into_inner().id)?;
+        let found = task::blocking(move || image.find_corruption()).await;
+        let corruption = found.map_err(NodeError::from)?;
+        if corruption.is_some() {
+            self.context.scrubs.request();
+        }
+        Ok(Response::new(pb::CheckBackupResponse { corruption }))
     }
 
     async fn record(

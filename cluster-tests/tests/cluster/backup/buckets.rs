@@ -5,7 +5,7 @@ use dos_cluster_tests::{
     s3::{Fault, URL},
 };
 
-use super::s3::{PUT_PIECE, REMOVE, Site};
+use super::s3::{PUT_MANIFEST, PUT_PIECE, REMOVE, Site};
 use crate::append;
 
 const GET_PIECE: &str = "GET /backups/prod/sha256/";
@@ -241,6 +241,7 @@ async fn an_error_names_its_own_cause_and_a_self_signed_store_is_accepted() {
         ),
         (Fault::Error(400, "ExpiredToken"), 4, "AWS_SESSION_TOKEN"),
         (Fault::Error(409, "Unheard"), 4, "(Unheard)"),
+        (Fault::Redirect, 4, "redirects the request to /moved"),
     ] {
         site.s3.fail("", fault);
         assert!(
@@ -251,6 +252,34 @@ async fn an_error_names_its_own_cause_and_a_self_signed_store_is_accepted() {
                 .contains("_ACCESS_KEY")
         );
     }
+    assert_eq!(site.s3.requests("/moved"), []);
+
+    phase("a proxy's page is neither an upload nor a corrupt object");
+    site.s3.fail(PUT_PIECE, Fault::Page("text/plain"));
+    let failed = site.run("create --timeout 2s").await;
+    let _ = failed.exits_with(3, &["a page of its own"]);
+    site.s3.heal();
+    site.done("create").await;
+    for kind in ["text/html", "text/plain"] {
+        site.s3.fail(GET_PIECE, Fault::Page(kind));
+        let _ = site
+            .run("verify --timeout 2s")
+            .await
+            .exits_with(3, &["page"]);
+    }
+
+    phase("one answer with the status 400 is not final");
+    for (words, request) in [("create", PUT_MANIFEST), ("verify", GET_PIECE)] {
+        let mut faults = vec![Fault::Error(400, "InvalidRequest")];
+        site.s3.set_rule(move |line| {
+            faults
+                .pop_if(|_| line.starts_with(request))
+                .unwrap_or(Fault::None)
+        });
+        site.done(words).await;
+    }
+    assert_eq!(site.listed("condition").await, ["complete", "verified"]);
+
     let new = "openssl req -x509 -newkey rsa:2048 -noenc -keyout tls.key -out tls.crt -subj /CN=localhost";
     for (more, named, other) in [
         ("", "localhost", "127.0.0.1"),

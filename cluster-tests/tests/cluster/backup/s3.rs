@@ -333,6 +333,39 @@ async fn pruning_keeps_days_and_weeks_the_last_good_backup_and_what_a_running_on
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_corrupt_state_becomes_no_backup_and_an_unchecked_one_replaces_none() {
+    let Some(mut site) = Site::start(ClusterOptions::new(1)).await else {
+        return;
+    };
+    append(&site.cluster, "job/w/log", &pattern(1, 0, 2 << 20)).await;
+
+    phase("backups that nobody has checked, as those of release 0.6.0");
+    for _ in 0..2 {
+        let made = site.done("create").await;
+        let check = format!("checks/{}.sound", made["name"].as_str().unwrap());
+        let _ = site.s3.request("DELETE", &check, b"").await.done();
+    }
+    site.done("prune --keep-last 1").await;
+    assert_eq!(site.listed("name").await.len(), 2);
+    site.done("verify").await;
+    site.done("prune --keep-last 1").await;
+    let good = site.listed("name").await;
+    assert_eq!(good.len(), 1);
+
+    phase("bytes change on the server's disk");
+    site.cluster.allow("corrupt");
+    let corrupt = "file=$(ls -S $(find node1/state -name '*.blob') | head -n1)
+        printf changed | dd of=$file bs=1 seek=1000000 conv=notrunc,fsync";
+    let _ = cli::run(site.shell(corrupt), &[]).await.done();
+    let refused = site.run("create").await;
+    let _ = refused.exits_with(6, &["no backup was made", "corrupt"]);
+    site.done("prune --keep-last 1").await;
+    assert_eq!(site.listed("name").await, good);
+    site.done("verify").await;
+    site.cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn with_a_key_backups_are_compressed_and_encrypted_and_share_pieces() {
     let Some(site) = Site::start(ClusterOptions::new(1)).await else {
         return;
