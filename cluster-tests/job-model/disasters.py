@@ -7,11 +7,9 @@ from typing import NamedTuple
 
 from jobs import check_line, complete_checkpoint, fetch_savepoint, journal_in, require_journal
 from model import Job, Jobs, Journals
-from product import Fault, Result, require
+from product import REFUSED, Fault, Result, require
 from world import Copy, World, now_ms, provided
 
-# A state from the archive may be this much older than the requested time without a warning.
-TOLERANCE_MS = 10_000
 # Where the archive is during an outage. The server cannot reach it there, but the commands can.
 MOVED = "archive-moved"
 INCOMPLETE = 6
@@ -37,9 +35,13 @@ def archived_by(world: World, time_ms: int) -> int:
     return max((it for it in world.archived_ms if it <= time_ms), default=0)
 
 
-def exact_states(world: World, time_ms: int) -> list[Jobs]:
-    """The states that the archive may give for a time without a warning."""
-    return world.states_between(max(archived_by(world, time_ms), time_ms - TOLERANCE_MS), time_ms)
+def run_at(world: World, command: str, time_ms: int) -> tuple[Result, list[Jobs]]:
+    """Asks for a time, and then with `--nearest` if a refusal names it. Also returns the earlier states then allowed."""
+    result = world.product.run(f"{command} {at_flag(time_ms)}")
+    if result.code != REFUSED or "--nearest" not in result.stderr:
+        return result, []
+    require(not (world.product.top / command.split()[-1]).exists(), f"`{result.line}` is refused, but has written")
+    return world.product.run(f"{result.line} --nearest"), world.states_between(0, time_ms)
 
 
 # The archive
@@ -62,10 +64,8 @@ def end_outage(world: World) -> None:
 
 
 def outlast_outage(world: World) -> None:
-    """Lets the outage exceed the tolerance, and asks for a time at its end."""
+    """Asks for a time within the outage, during it and afterwards."""
     provided(world.outage_began_ms and world.jobs)
-    assert world.outage_began_ms
-    time.sleep(max(0, world.outage_began_ms + TOLERANCE_MS + 1500 - now_ms()) / 1000)
     late_ms = now_ms()
 
     for job in world.jobs.values():
@@ -77,8 +77,7 @@ def outlast_outage(world: World) -> None:
 
 def fetch_at(world: World, job: Job, time_ms: int) -> None:
     worker, directory = world.pick(sorted(job.journals)), world.product.new_name("out")
-    command = f"backup restore {archive(world)} {job.name}/{worker} {at_flag(time_ms)} --to {directory}"
-    result = world.product.run(command)
+    result, earlier = run_at(world, f"backup restore {archive(world)} {job.name}/{worker} --to {directory}", time_ms)
 
     def versions(states: list[Jobs]) -> list[str | None]:
         return [it[job.name].journals.get(worker) if job.name in it else None for it in states]
@@ -90,11 +89,9 @@ def fetch_at(world: World, job: Job, time_ms: int) -> None:
 
     result.succeeds()
     found = journal_in(world, directory)
-    if result.warnings:
-        require(found in versions(world.states_between(0, time_ms)), f"`{command}` gives {found!r}, no earlier state")
-    else:
-        exact = versions(exact_states(world, time_ms))
-        require(found in exact, f"`{command}` gives {found!r} and not {exact[0]!r}, without a warning")
+    exact = versions(world.states_between(time_ms, time_ms))
+    require(found in exact + versions(earlier), f"`{result.line}` gives {found!r} and not {exact[0]!r}")
+    require(found in exact or result.warnings, f"`{result.line}` gives an earlier state without a warning")
 
 
 def fetch_earlier(world: World) -> None:
@@ -148,7 +145,7 @@ def prune_with_lost_object(world: World) -> None:
         directory = product.new_name("out")
         result = product.run(f"backup restore {copied} {job.name}/{worker} --to {directory}")
         is_lost |= result.code != 0
-        if result.code == 0 and not result.warnings:
+        if result.code == 0:
             require_journal(world, result, directory, job.journals[worker])
 
     pruned = product.run(f"backup prune {copied} --keep-within 1s")
@@ -222,7 +219,7 @@ def lose_cluster(world: World) -> int:
 def start_new_cluster(world: World, lost_ms: int, exact: list[Jobs], result: Result, earlier: list[Jobs]) -> None:
     """Starts the server, and continues with the states that its jobs turn out to have.
 
-    A job must be in one of the `exact` states, or in one of the `earlier` ones if `result` has warned of it.
+    A job must be in one of the `exact` states, or in one of the `earlier` ones if `result` names it.
     """
     shutil.rmtree(world.product.top / "lost", ignore_errors=True)
     world.product.start_server()
@@ -256,7 +253,7 @@ def restore_archive(world: World) -> None:
 
     # Nothing tells the command what the cluster did after its last upload.
     exact = world.states_between(world.archived_ms[-1], lost_ms)
-    start_new_cluster(world, lost_ms, exact, result, world.states_between(0, lost_ms))
+    start_new_cluster(world, lost_ms, exact, result, [])
 
 
 def restore_archive_earlier(world: World) -> None:
@@ -264,15 +261,15 @@ def restore_archive_earlier(world: World) -> None:
     time_ms = world.pick(times)
     provided(time_ms >= world.pruned_before_ms)
     lost_ms = lose_cluster(world)
-    result = world.product.run(f"backup restore {archive(world)} --data-dir server {at_flag(time_ms)}")
+    result, earlier = run_at(world, f"backup restore {archive(world)} --data-dir server", time_ms)
 
     # A job that is younger than that time is reported as left out.
     if result.code != INCOMPLETE or not world.product.data_dir.exists():
         result.succeeds()
-    exact = exact_states(world, time_ms)
+    exact = world.states_between(time_ms, time_ms)
     for name in (it["worker"].split("/")[0] for it in result.json["workers"] if it["problem"]):
         require(name not in exact[0], f"`{result.line}` cannot restore {name}, which the archive had then")
-    start_new_cluster(world, lost_ms, exact, result, world.states_between(0, time_ms))
+    start_new_cluster(world, lost_ms, exact, result, earlier)
 
 
 def restore_backup(world: World) -> None:

@@ -61,6 +61,9 @@ impl From<BackupError> for Failure {
                 Failure::new(Exit::Verification, message).try_next("an earlier backup")
             }
             BackupError::NotEmpty(_) => Failure::refused(message).try_next("another --data-dir"),
+            BackupError::PartlyRewound(_) => Failure::refused(message)
+                .try_next("an earlier backup")
+                .try_next("--independent, and then repeat the `job rewind` in the new cluster"),
             BackupError::NoSpace { .. } => Failure::error(message),
             BackupError::Storage(StorageError::Io {
                 operation,

@@ -69,12 +69,14 @@ impl Source {
         Ok(checked?)
     }
 
-    /// Makes the data directory of a new cluster's first node.
+    /// Makes the data directory of a new cluster's first node. A job's workers may be at different moments only if they
+    /// `are_independent`.
     pub(crate) async fn restore(
         &self,
         context: &Context,
         data_dir: &Path,
         old: OldCluster,
+        are_independent: bool,
     ) -> Result<(ClusterId, NodeId), Failure> {
         let restoring = Restoring::begin(self.manifest().clone(), data_dir.to_owned()).await?;
         self.fetch(context, &restoring.image).await?;
@@ -83,15 +85,18 @@ impl Source {
             self.verify_copy(context, &restoring.image).await?;
         }
 
-        let warn_of_rewinds = |state: &State| {
+        let check_rewinds = |state: &State| {
             for job in state.partly_rewound_jobs() {
-                context.output.warn(&format!(
-                    "warning: the workers of job {job} are at different moments: `job rewind` had \
-                     rewound only some of the workers; repeat that command in the new cluster"
-                ));
+                let fault = BackupError::PartlyRewound(job.clone());
+                if !are_independent {
+                    return Err(fault);
+                }
+                let warning = format!("warning: {fault}; repeat that command in the new cluster");
+                context.output.warn(&warning);
             }
+            Ok(())
         };
-        Ok(restoring.finish_with(old, warn_of_rewinds).await?)
+        Ok(restoring.finish_with(old, check_rewinds).await?)
     }
 
     /// Stores the result of a check, for `list` and `prune`.

@@ -47,6 +47,12 @@ impl WorkerRow {
         let journals = || report.journals.iter();
         let raw = journals().filter(|journal| journal.kind == JournalKind::Raw);
         let first = report.refused.first();
+        let unknown = journals().find(|it| it.unknown_records > 0).map(|it| {
+            format!(
+                "journal {} has records that this release does not know; use a newer one",
+                it.name
+            )
+        });
         Self {
             worker: worker.to_string(),
             checkpoint: report.checkpoint.map(|id| id.to_string()),
@@ -56,7 +62,8 @@ impl WorkerRow {
             bytes: journals().map(|journal| journal.bytes).sum(),
             problem: first
                 .map(|first| refusal(report.refused.len(), &first.path, &first.why))
-                .map(advice::without_commands),
+                .map(advice::without_commands)
+                .or(unknown),
         }
     }
 }
@@ -110,11 +117,12 @@ pub(crate) fn require_empty(to: &Path) -> Result<(), Failure> {
     }
 }
 
-/// Restores one worker into `options.to`. `resolve` asks the opened backup which state is meant.
+/// Restores one worker into `options.to`. `resolve` asks the opened backup which state is meant. With `nearest`, an earlier one
+/// will do.
 pub(crate) async fn restore_one(
     context: &Context,
     (source, scratch): (&Source, &Path),
-    (options, only): (RestoreOptions, &[PathBuf]),
+    (options, only, nearest): (RestoreOptions, &[PathBuf], bool),
     resolve: impl AsyncFnOnce(&Client) -> Result<(RestorePoint, Option<When>), Failure>,
 ) -> Result<WorkerRow, Failure> {
     require_empty(&options.to)?;
@@ -124,7 +132,7 @@ pub(crate) async fn restore_one(
             context,
             client,
             source.manifest().made_at_unix_ms,
-            (options, only),
+            (options, only, nearest),
             resolve,
         )
         .await
@@ -147,10 +155,18 @@ pub(crate) async fn restore_archived(
             &data_dir,
             job.cluster(),
             OldCluster::LeftAlone,
+            false,
         )
         .await?;
     let restore = async |client: &Client| {
-        restore_opened(context, client, job.unix_ms(), (options, only), resolve).await
+        restore_opened(
+            context,
+            client,
+            job.unix_ms(),
+            (options, only, false),
+            resolve,
+        )
+        .await
     };
     Ok(WorkerRow {
         at_unix_ms: Some(job.unix_ms()),
@@ -162,7 +178,7 @@ async fn restore_opened(
     context: &Context,
     client: &Client,
     made_at_unix_ms: u64,
-    (options, only): (RestoreOptions, &[PathBuf]),
+    (options, only, nearest): (RestoreOptions, &[PathBuf], bool),
     resolve: impl AsyncFnOnce(&Client) -> Result<(RestorePoint, Option<When>), Failure>,
 ) -> Result<WorkerRow, Failure> {
     let worker = options.worker.clone();

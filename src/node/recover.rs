@@ -429,7 +429,7 @@ impl StoppedNode {
             Ok::<_, StorageError>((dir, wal))
         });
         let (dir, wal) = prepared.await?;
-        let begun = begin_restored(&wal, self.last, member, self.written_at_unix_ms).await;
+        let begun = begin_restored(&wal, self.last, member, self.written_at_unix_ms, false).await;
         begun.map_err(|source| RecoverError::Read { path, source })?;
         dir.end_recovery()?;
         Ok(ClusterId(identity.cluster_id))

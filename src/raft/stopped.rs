@@ -123,15 +123,16 @@ fn newest_record(state: &State) -> u64 {
 /// # Errors
 /// When the log cannot be written.
 pub async fn begin_alone(wal: &wal::Wal, last: wal::LogId, member: Member) -> io::Result<()> {
-    begin_restored(wal, last, member, 0).await
+    begin_restored(wal, last, member, 0, false).await
 }
 
-/// As [`begin_alone`], for data that are known to have all changes up to a time.
+/// As [`begin_alone`], for data that are known to have all changes up to a time. [`FencePast`] explains `abandons_later`.
 pub(crate) async fn begin_restored(
     wal: &wal::Wal,
     last: wal::LogId,
     member: Member,
     complete_unix_ms: u64,
+    abandons_later: bool,
 ) -> io::Result<()> {
     let node = member.node.0;
     let term = wal.vote().map_or(0, |vote| vote.term).max(last.term) + 1;
@@ -153,7 +154,10 @@ pub(crate) async fn begin_restored(
         members: vec![NodeId(node)],
         skip_epochs: 0,
     });
-    let fence = Command::FencePast(FencePast { at_unix_ms });
+    let fence = Command::FencePast(FencePast {
+        at_unix_ms,
+        abandons_later,
+    });
     let note = Command::NoteRestore(NoteRestore {
         complete_unix_ms,
         at_unix_ms,

@@ -43,8 +43,7 @@ pub(crate) struct RestoreFlags {
     /// The cluster to restore, if the archive has several histories
     #[arg(long, value_name = "ID", requires = "restore", conflicts_with_all = ["upgrade", "nodes"])]
     cluster: Option<ClusterId>,
-    /// If a worker's latest state cannot be read, restore the nearest earlier one instead of
-    /// leaving the worker out
+    /// If the requested state is missing, unreadable or uncertain, take the closest earlier one
     #[arg(long, requires = "restore", conflicts_with_all = ["upgrade", "nodes"])]
     nearest: bool,
     /// Restore the state of this time or savepoint, as `backup restore --at` does; give a time with its zone
@@ -54,6 +53,9 @@ pub(crate) struct RestoreFlags {
     /// makes the others lose more than one archive interval
     #[arg(long, requires = "restore", conflicts_with_all = ["at", "upgrade", "nodes"])]
     consistent: bool,
+    /// Give each worker of `run` its own state, even if the workers of a job are then at different moments
+    #[arg(long, requires = "restore", conflicts_with_all = ["consistent", "upgrade", "nodes"])]
+    independent: bool,
     /// Make the lost servers stop if they come back and find a new server at one of their addresses
     #[arg(long, requires = "restore", conflicts_with_all = ["drill", "upgrade", "nodes"])]
     retire_old_cluster: bool,
@@ -70,6 +72,7 @@ impl RestoreFlags {
                 .map(|it| format!("--at={}", it.replace('$', "$$"))),
         );
         flags.extend(self.consistent.then(|| "--consistent".into()));
+        flags.extend(self.independent.then(|| "--independent".into()));
         flags.extend(self.nearest.then(|| "--nearest".into()));
         flags.extend(
             self.retire_old_cluster

@@ -186,6 +186,13 @@ impl<Id: fmt::Display> Chain<Id> {
             .await
     }
 
+    /// When a note was written, by the store's clock.
+    pub(super) async fn noted_ms(&self, note: &str) -> Result<Option<u64>, Error> {
+        let name = format!("{}.{note}", self.id);
+        let listed = self.archive.0.folder.list(Folder::Notes, &name, |_| false);
+        Ok(listed.await?.first().map(|it| it.written_ms()))
+    }
+
     pub(super) fn unreadable(&self, folder: Folder, name: &str, flaw: Flaw) -> Unreadable {
         Unreadable {
             chain: Some(self.id.to_string()),

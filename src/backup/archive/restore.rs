@@ -26,7 +26,10 @@ use crate::{
     client::restore::{DryReplay, VolumeReplay},
     codec::ops::fold,
     console::Progress,
-    domain::{ClusterId, Epoch, NodeId, Offset, OffsetRange, WorkerRef, history::Revived},
+    domain::{
+        ClusterId, Epoch, NodeId, Offset, OffsetRange, WorkerRef,
+        history::{Marks, Revived, SECOND_MS},
+    },
     env::task,
     node::backup::{NewImage, OldCluster},
 };
@@ -138,6 +141,18 @@ impl Found {
     /// The time of its last change.
     pub(crate) fn unix_ms(&self) -> u64 {
         self.mark.unix_ms
+    }
+
+    /// The step to which the servers may have thinned the times around `at`, before they uploaded the change that follows this state.
+    pub(super) fn thinned_to_ms(&self, at: u64) -> Option<u64> {
+        let mut uploads = self.index.changes();
+        let next = uploads.find(|it| it.segment.to > self.mark.position())?;
+        let step = Marks::step_ms(next.written.0.saturating_sub(at));
+        let may_hide_changes = step > SECOND_MS
+            && at != self.unix_ms()
+            && !at.is_multiple_of(step)
+            && next.segment.first_date.0 <= at.next_multiple_of(step);
+        may_hide_changes.then_some(step)
     }
 
     /// Forgets a removal of the worker after this time, or a new cluster would let it expire.
@@ -334,13 +349,15 @@ impl Search {
 }
 
 impl Archive {
-    /// Makes the data directory of a new cluster's first node, which has these states and follows the cluster `from`.
+    /// Makes the data directory of a new cluster's first node, which has these states and follows the cluster `from`. If the states
+    /// `are_earlier` than the latest on purpose, that cluster takes no later changes from surviving workers.
     pub(crate) async fn restore_cluster(
         &self,
         (states, jobs): (&[&Found], &[&JobState]),
         data_dir: &Path,
         from: ClusterId,
         old: OldCluster,
+        are_earlier: bool,
     ) -> Result<(ClusterId, NodeId), Error> {
         let sizes = states
             .iter()
@@ -368,6 +385,9 @@ impl Archive {
         }
 
         let mut image = NewImage::begin(from, data_dir, total).await?;
+        if are_earlier {
+            image.abandon_later_changes();
+        }
         let progress = Progress::bytes(total, format!("reading {self}"));
         for (found, compacted) in states.iter().zip(compacted) {
             let on_bytes = |bytes| {

@@ -20,8 +20,6 @@ use crate::{
     env::time,
 };
 
-/// The archive may lack the changes of so long before its end, as the manual says.
-const LOSS_MS: u64 = 10_000;
 /// The changes of one second share a mark, so two chains may date one state so differently.
 const MARK_MS: u64 = 1000;
 
@@ -55,6 +53,8 @@ pub(crate) struct Search {
     needs_headers: bool,
     /// After a failed download, a state's objects are read once before it is offered.
     checks: bool,
+    /// The job's manifests show that the worker had no change after its newest chain until this time.
+    pub(super) idle_until_ms: u64,
 }
 
 impl Search {
@@ -78,6 +78,7 @@ impl Search {
             fallback: Fallback::Fail,
             checks: false,
             needs_headers: false,
+            idle_until_ms: 0,
         }
     }
 
@@ -129,8 +130,21 @@ impl Search {
         &self.readers[self.readers.len() - 1].chain
     }
 
+    /// The last change of the newest chain.
+    pub(super) fn end(&self) -> Option<Mark> {
+        Some(self.readers.last()?.newest?.segment.end())
+    }
+
     pub(crate) fn is_removed(&self) -> bool {
         self.newest().has_note(REMOVED)
+    }
+
+    /// Whether the archive shows that the worker was gone at this time.
+    pub(crate) async fn was_removed_by(&self, unix_ms: u64) -> Result<bool, Error> {
+        // The listing gives whole seconds of the store's clock, which may be behind.
+        let noted_ms = self.newest().noted_ms(REMOVED).await?;
+        Ok(noted_ms.is_some_and(|it| it + SKEW_MS_MAX <= unix_ms)
+            && self.end().is_none_or(|it| it.unix_ms < unix_ms))
     }
 
     /// Finds a state. Without `when` it is the latest.
@@ -239,7 +253,7 @@ impl Search {
             .or(self.readers[nth].unreadable.first().cloned());
         match (found, obstacle.zip(answer.position())) {
             (Some(found), obstacle) => Ok(Found {
-                inexact: found.inexact.or(doubt),
+                inexact: self.late_upload(&found).or(found.inexact).or(doubt),
                 avoided: obstacle.map(|it| it.0),
                 ..found
             }),
@@ -248,6 +262,18 @@ impl Search {
             }
             (None, None) => Err(self.lacks(answer.inexact)),
         }
+    }
+
+    /// Says so if a state that seems exact may lack changes, because the servers had thinned their times before the upload.
+    fn late_upload(&self, found: &Found) -> Option<String> {
+        let Request::Time(time) = self.request else {
+            return None;
+        };
+        (found.inexact.is_none() && found.thinned_to_ms(time.at.0).is_some()).then(|| {
+            "the changes of that time were uploaded or copied over an hour later, and may be \
+             thinned; give a whole minute, or after 30 days a whole hour"
+                .into()
+        })
     }
 
     /// Reads headers from the newest chain back to the one that answers. Also returns why a later one might have had the answer.
@@ -360,7 +386,9 @@ impl Search {
         if at > last_ms && reader.chain.has_note(REMOVED) {
             return Some("nothing later was archived before the worker was removed");
         }
-        after_last_change(last_ms, at, nth + 1 < self.readers.len())
+        let has_later_chain = nth + 1 < self.readers.len();
+        after_last_change(last_ms, at, has_later_chain)
+            .filter(|_| has_later_chain || at >= self.idle_until_ms)
     }
 
     /// An exact answer by another chain, which has uploaded the same part of the history.
@@ -632,7 +660,7 @@ pub(super) fn after_last_change(
              afresh only later",
         );
     }
-    (at > last_ms + LOSS_MS).then_some(
+    (at > last_ms).then_some(
         "the archive ends there, and cannot show whether the worker was idle or was no longer archived",
     )
 }

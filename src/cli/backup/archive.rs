@@ -88,6 +88,13 @@ pub(super) fn failed(worker: String, error: Error) -> Result<WorkerRow, Failure>
     })
 }
 
+/// The refusal of states that a job's workers may never have had together.
+pub(super) fn no_cut(job: &str, why: &str) -> Failure {
+    Failure::refused(format!(
+        "the workers of job {job} may be at different moments: {why}"
+    ))
+}
+
 /// The rows of the workers whose journals a job's state lacks.
 pub(super) fn lost_rows(found: &FoundJob) -> Result<Vec<WorkerRow>, Failure> {
     let lost = found.lost.iter();
@@ -96,6 +103,23 @@ pub(super) fn lost_rows(found: &FoundJob) -> Result<Vec<WorkerRow>, Failure> {
 }
 
 impl Commands<'_> {
+    /// Refuses the state of `unix_ms` if there is a reason `why` it may not be the one that `--at` names, unless `--nearest` allows that.
+    pub(super) fn require_exact(
+        &self,
+        name: &str,
+        unix_ms: u64,
+        why: Option<&str>,
+    ) -> Result<(), Failure> {
+        let Some(why) = why.filter(|_| self.fallback != Fallback::TakeNearest) else {
+            return Ok(());
+        };
+        let (archive, time) = (&self.archive, exact_time(unix_ms));
+        let message = format!("{archive} may lack the requested state of {name}: {why}");
+        let nearest =
+            format!("--nearest, for the closest earlier state; that of {name} is from {time}");
+        Err(Failure::refused(message).try_next(nearest))
+    }
+
     pub(super) fn warn_inexact(&self, worker: &str, unix_ms: u64, why: &str) {
         let time = exact_time(unix_ms);
         let warning =
@@ -170,6 +194,10 @@ impl Commands<'_> {
             match Box::pin(found).await {
                 Ok(FoundJob { state, inexact, .. }) => {
                     drop(finding);
+                    if flags.time().is_some() {
+                        let name = worker.to_string();
+                        self.require_exact(&name, state.unix_ms(), inexact.as_deref())?;
+                    }
                     let state = state.only(&worker);
                     let row =
                         flags.restore_archived(self.context, (&self.archive, &state, scratch));
@@ -185,22 +213,29 @@ impl Commands<'_> {
         }
 
         let mut search = search.ok_or_else(|| self.archive.lacks(&format!("worker {worker}")))?;
-        let wanted = flags.of_archive()?;
+        let (wanted, cuts) = (flags.of_archive()?, Cuts::of(job.as_ref()));
+        let is_named = wanted.when.is_some();
+        cuts.inform(&mut search);
         let mut found = search.find(wanted.when.clone(), self.fallback).await?;
         if let (Some(When::At(at)), None, true) = (wanted.when, &found.inexact, survey.has_others) {
-            let cuts = Cuts::of(job.as_ref());
             let aligned =
                 cuts.align_one((&self.archive, self.cluster), (&mut search, &mut found), at);
-            // The objects of other workers must not keep this one from being restored.
+            // With `--nearest`, the objects of other workers must not keep this one from being restored.
             let doubt = Box::pin(aligned)
                 .await
                 .unwrap_or_else(|it| Some(it.to_string()));
             if let Some(why) = doubt {
+                if self.fallback != Fallback::TakeNearest {
+                    let own = "--nearest, for this worker's own state";
+                    return Err(no_cut(worker.job.as_str(), &why).try_next(own));
+                }
                 finding.aside(|| self.context.output.warn(&cut_warning(&why)));
             }
         }
         drop(finding);
         loop {
+            let why = found.inexact.as_deref().filter(|_| is_named);
+            self.require_exact(&search.name(), found.unix_ms(), why)?;
             let progress = Progress::bytes(found.bytes(), format!("restoring {}", found.worker));
             let restored = found
                 .restore(to.clone(), &wanted.only, |done| progress.set(done))
@@ -236,20 +271,15 @@ impl Commands<'_> {
         }
     }
 
-    /// The workers that were not removed, and the newest cluster of their history.
-    pub(super) async fn live_workers(
-        &self,
-        is_earlier: bool,
-    ) -> Result<(Survey, ClusterId), Failure> {
+    pub(super) fn note_removed(&self, worker: &Search) {
+        let note = format!("note: {} was removed, and is left out", worker.name());
+        self.context.output.talk(&note);
+    }
+
+    /// All workers, and the newest cluster of their history.
+    pub(super) async fn survey(&self) -> Result<(Survey, ClusterId), Failure> {
         let output = &self.context.output;
-        let mut survey = self.archive.survey(None, self.cluster).await?;
-        for removed in survey.workers.extract_if(.., |it| it.is_removed()) {
-            let fact = format!("{} was removed, and is left out", removed.name());
-            match is_earlier {
-                true => output.warn(&format!("warning: {fact}, even if its job had it then; `backup restore --to` gives its files")),
-                false => output.talk(&format!("note: {fact}")),
-            }
-        }
+        let survey = self.archive.survey(None, self.cluster).await?;
         let newest = survey.newest_cluster.ok_or_else(|| self.no_workers())?;
         if survey.elsewhere > 0 {
             output.warn(&format!("warning: this leaves out {} that only other clusters have archived; `backup list` shows all", counted(survey.elsewhere, "worker")));
@@ -263,7 +293,10 @@ impl Commands<'_> {
 
     pub(super) async fn verify(&self, scratch: &Path) -> Result<(), Failure> {
         let mut rows = Vec::new();
-        let (survey, _) = self.live_workers(false).await?;
+        let (mut survey, _) = self.survey().await?;
+        for removed in survey.workers.extract_if(.., |it| it.is_removed()) {
+            self.note_removed(&removed);
+        }
         for mut search in survey.workers {
             let progress = Progress::spinner(format!("restoring {}", search.name()));
             let verified = search.verify(scratch).await;

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, path::Path};
 
 use super::{
-    archive::{Commands, avoid, failed, lost_rows},
+    archive::{Commands, avoid, failed, lost_rows, no_cut},
     summary::Restored,
 };
 use crate::{
@@ -20,27 +20,42 @@ use crate::{
     node::backup::OldCluster,
 };
 
+const NEWER_COPIES: &str = "note: hosts and workers that have later changes keep them to themselves, and refuse to go on \
+    until you move their directories aside";
+
 /// Which state of each job is wanted.
 pub(super) enum Goal {
-    /// The newest that all its workers have, unless that costs more than one interval.
-    Cut {
-        at_any_cost: bool,
-    },
-    /// The newest of each worker.
     Latest,
     Time(u64),
-    /// Jobs without this savepoint get their newest cut.
+    /// Jobs without this savepoint get their latest state.
     Savepoint(String),
 }
 
+/// What is done about a job's workers of `run`, whose archived states end at different moments.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Alignment {
+    /// They go back to a cut, if that costs no more than one interval.
+    IfCheap,
+    AtAnyCost,
+    /// Each gets its own state.
+    Independent,
+}
+
+impl Alignment {
+    pub(super) fn of(consistent: bool, independent: bool) -> Self {
+        match (consistent, independent) {
+            (true, _) => Self::AtAnyCost,
+            (_, true) => Self::Independent,
+            _ => Self::IfCheap,
+        }
+    }
+}
+
 impl Goal {
-    pub(super) fn of(at: Option<At>, consistent: bool) -> Result<Self, Failure> {
+    pub(super) fn of(at: Option<At>) -> Result<Self, Failure> {
         let now = time::unix_millis();
         match at {
-            None => Ok(Self::Cut {
-                at_any_cost: consistent,
-            }),
-            Some(At::Point(RestorePoint::Latest)) => Ok(Self::Latest),
+            None | Some(At::Point(RestorePoint::Latest)) => Ok(Self::Latest),
             Some(At::Time(When::At(at)) | At::Either(_, When::At(at))) => {
                 match at > now + SKEW_MS_MAX {
                     true => Err(Failure::refused(format!(
@@ -69,8 +84,8 @@ struct Job {
     archived: Option<ArchivedJob>,
     found: Option<FoundJob>,
     volumes: Vec<(Search, Found)>,
-    /// Whether the volumes have their latest states or a cut, and not those of an `--at`.
-    is_aligned: bool,
+    /// The state that `--at` names for the volumes; `None` if they get their latest.
+    when: Option<When>,
     /// Why the volumes may be at different moments.
     doubt: Option<String>,
 }
@@ -78,6 +93,7 @@ struct Job {
 struct Disaster<'a> {
     commands: &'a Commands<'a>,
     goal: Goal,
+    alignment: Alignment,
     /// The newest cluster of the archive.
     from: ClusterId,
     left_out: Vec<WorkerRow>,
@@ -88,10 +104,10 @@ impl Commands<'_> {
         &self,
         data_dir: &Path,
         old: OldCluster,
-        goal: Goal,
+        (goal, alignment): (Goal, Alignment),
     ) -> Result<(), Failure> {
-        let is_earlier = matches!(goal, Goal::Time(_) | Goal::Savepoint(_));
-        let (survey, from) = self.live_workers(is_earlier).await?;
+        let is_earlier = !matches!(goal, Goal::Latest);
+        let (survey, from) = self.survey().await?;
         let newest_era = survey.newest_era;
         let mut found = BTreeMap::<_, (Option<ArchivedJob>, Vec<Search>)>::new();
         for search in survey.workers {
@@ -108,6 +124,7 @@ impl Commands<'_> {
         let mut disaster = Disaster {
             commands: self,
             goal,
+            alignment,
             from,
             left_out: Vec::new(),
         };
@@ -116,12 +133,14 @@ impl Commands<'_> {
             jobs.insert(name, Box::pin(disaster.choose(archived, searches)).await?);
         }
         if let Goal::Savepoint(name) = &disaster.goal {
-            self.check_savepoint(&jobs, name)?;
+            let rows = self.check_savepoint(&jobs, name)?;
+            disaster.left_out.extend(rows);
         }
 
         // After an unreadable object the directory is made anew, with other objects or without their worker.
         loop {
-            for job in jobs.values_mut() {
+            for (name, job) in &mut jobs {
+                disaster.check(name, job)?;
                 disaster.forget_removals(job);
                 let states = job.found.iter_mut().map(|it| &mut it.state);
                 newest_era.hand_to(job.volumes.iter_mut().map(|it| &mut it.1), states);
@@ -144,7 +163,7 @@ impl Commands<'_> {
             }
             match self
                 .archive
-                .restore_cluster((&volumes, &states), data_dir, from, old)
+                .restore_cluster((&volumes, &states), data_dir, from, old, is_earlier)
                 .await
             {
                 Ok(new) => {
@@ -153,6 +172,9 @@ impl Commands<'_> {
                         rows.extend(self.rows_of(name, job)?);
                     }
                     rows.extend(disaster.left_out);
+                    if is_earlier {
+                        self.context.output.talk(NEWER_COPIES);
+                    }
                     return self.show(rows, Some(Restored::new(data_dir, from, new, old)));
                 }
                 Err(error) => Box::pin(disaster.avoid(&mut jobs, error)).await?,
@@ -160,31 +182,44 @@ impl Commands<'_> {
         }
     }
 
-    /// Refuses a savepoint that no job has, and warns of the jobs that must still be rewound to it.
-    fn check_savepoint(&self, jobs: &BTreeMap<String, Job>, savepoint: &str) -> Result<(), Error> {
-        let mut is_known = jobs.values().any(|it| !it.is_aligned);
-        for (name, job) in jobs {
-            if job.found.iter().any(|it| it.state.has_savepoint(savepoint)) {
-                is_known = true;
-                self.context.output.warn(&format!(
-                    "warning: job {name} makes checkpoints, and so gets its latest state with all savepoints; \
-                     in the new cluster, run `dos-cluster job rewind {name} --at {savepoint}`"
-                ));
-            }
+    /// Refuses a savepoint that no worker of `run` has. Returns a row for each job with checkpoints that must still be rewound to it.
+    fn check_savepoint(
+        &self,
+        jobs: &BTreeMap<String, Job>,
+        savepoint: &str,
+    ) -> Result<Vec<WorkerRow>, Failure> {
+        let with_checkpoints = jobs
+            .iter()
+            .filter(|(_, job)| job.found.iter().any(|it| it.state.has_savepoint(savepoint)));
+        let mut names = with_checkpoints.map(|it| it.0);
+        let rewind = |name: &str| {
+            format!("run `dos-cluster job rewind {name} --at {savepoint}` in the new cluster")
+        };
+
+        if jobs.values().any(|it| it.when.is_some()) {
+            let row = |name: &String| WorkerRow {
+                worker: format!("{name}/*"),
+                problem: Some(format!(
+                    "its workers with checkpoints have their latest state: {}",
+                    rewind(name)
+                )),
+                ..WorkerRow::default()
+            };
+            return Ok(names.map(row).collect());
         }
-        is_known
-            .then_some(())
-            .ok_or_else(|| self.archive.lacks(&format!("savepoint {savepoint}")))
+        Err(match names.next() {
+            Some(name) => Failure::refused(format!(
+                "job {name} makes checkpoints, so only a running cluster can return it to \
+                 savepoint {savepoint}"
+            ))
+            .try_next(format!("restore without --at, then {}", rewind(name))),
+            None => self.archive.lacks(&format!("savepoint {savepoint}")).into(),
+        })
     }
 
     /// Also prints the job's warnings.
     fn rows_of(&self, name: &str, job: &Job) -> Result<Vec<WorkerRow>, Failure> {
         let output = &self.context.output;
-        if let Some(why) = &job.doubt {
-            output.warn(&format!(
-                "warning: the workers of job {name} may be at different moments: {why}"
-            ));
-        }
         let mut rows: Vec<_> = job.volumes.iter().map(|it| self.row(&it.1, 0)).collect();
         let Some(found) = &job.found else {
             return Ok(rows);
@@ -244,12 +279,9 @@ impl Disaster<'_> {
             let found = archived.find(at, Some(self.from), self.commands.fallback);
             let found = match (Box::pin(found).await, archived.latest()) {
                 // Later settings are better than none.
-                (Err(error), Ok(latest)) if error.is_absence() && !latest.has_workers() => {
-                    if latest.is_removed() {
-                        self.commands.context.output.warn(&format!(
-                            "warning: a removed job is left out, even if it existed then: {error}"
-                        ));
-                    }
+                (Err(error), Ok(latest))
+                    if error.is_absence() && !latest.has_workers() && !latest.is_removed() =>
+                {
                     Ok(FoundJob::new(latest, None))
                 }
                 (found, _) => found,
@@ -257,9 +289,13 @@ impl Disaster<'_> {
             job.found = self.or_leave_out(archived, found)?;
         }
 
-        let has_several = searches.len() > 1;
-        let when = match &self.goal {
-            Goal::Time(at) if has_several => Some(When::At(second_before(*at))),
+        let cuts = Cuts::of(job.archived.as_ref());
+        if matches!(self.goal, Goal::Latest) {
+            self.report_unarchived(&cuts, &searches);
+        }
+        searches = self.without_removed(searches).await?;
+        job.when = match &self.goal {
+            Goal::Time(at) if searches.len() > 1 => Some(When::At(second_before(*at))),
             Goal::Time(at) => Some(When::At(*at)),
             Goal::Savepoint(name) if has_bookmark(&mut searches, name).await? => {
                 Some(When::Bookmark(name.clone()))
@@ -267,31 +303,75 @@ impl Disaster<'_> {
             _ => None,
         };
         for mut search in searches {
-            match search.find(when.clone(), self.commands.fallback).await {
+            cuts.inform(&mut search);
+            match search.find(job.when.clone(), self.commands.fallback).await {
                 Ok(found) => job.volumes.push((search, found)),
                 Err(error) => self.left_out.push(failed(search.name(), error)?),
             }
         }
-
-        let mut states = job.volumes.iter().map(|it| &it.1);
-        job.doubt = match when {
-            Some(When::At(at)) if has_several => {
-                let cuts = Cuts::of(job.archived.as_ref());
-                states.find_map(|it| cuts.doubt(it, at))
-            }
-            Some(When::Bookmark(_)) if !states.is_sorted_by(|a, b| a.unix_ms() == b.unix_ms()) => {
-                Some("their bookmarks were made one by one, and not by `job bookmark`".into())
-            }
-            _ => None,
-        };
-        job.is_aligned = when.is_none();
-        self.align(&mut job).await?;
+        Box::pin(self.align(&mut job)).await?;
         Ok(job)
+    }
+
+    /// Leaves out the job's workers of which only its manifest knows.
+    fn report_unarchived(&mut self, cuts: &Cuts<'_>, searches: &[Search]) {
+        let unarchived = cuts
+            .workers()
+            .filter(|name| searches.iter().all(|it| it.name() != *name));
+        self.left_out.extend(unarchived.map(|name| WorkerRow {
+            worker: name.into(),
+            problem: Some("its job had this worker, but the archive has no state of it".into()),
+            ..WorkerRow::default()
+        }));
+    }
+
+    /// Drops the removed workers, except those that the job may still have had in the requested state.
+    async fn without_removed(&self, searches: Vec<Search>) -> Result<Vec<Search>, Error> {
+        let mut kept = Vec::new();
+        for mut search in searches {
+            let is_gone = search.is_removed()
+                && match &self.goal {
+                    Goal::Latest => true,
+                    Goal::Time(at) => search.was_removed_by(*at).await?,
+                    Goal::Savepoint(name) => {
+                        !has_bookmark(std::slice::from_mut(&mut search), name).await?
+                    }
+                };
+            match is_gone {
+                true => self.commands.note_removed(&search),
+                false => kept.push(search),
+            }
+        }
+        Ok(kept)
+    }
+
+    /// Refuses a job that may not be in the requested state.
+    fn check(&self, name: &str, job: &Job) -> Result<(), Failure> {
+        let commands = self.commands;
+        if let (Goal::Time(_), Some(found)) = (&self.goal, &job.found) {
+            let why = found.inexact.as_deref();
+            commands.require_exact(&format!("job {name}"), found.state.unix_ms(), why)?;
+        }
+        for (search, found) in job.volumes.iter().filter(|_| job.when.is_some()) {
+            commands.require_exact(&search.name(), found.unix_ms(), found.inexact.as_deref())?;
+        }
+
+        let Some(why) = &job.doubt else {
+            return Ok(());
+        };
+        let mut refusal = no_cut(name, why);
+        if commands.fallback != Fallback::TakeNearest
+            && !matches!(job.when, Some(When::Bookmark(_)))
+        {
+            refusal =
+                refusal.try_next("--nearest, for the closest earlier moment that all of them have");
+        }
+        Err(refusal.try_next("--independent, to give each worker its own state"))
     }
 
     /// Workers that were retired after the state that `--at` names belong to their job again.
     fn forget_removals(&self, job: &mut Job) {
-        for (_, found) in job.volumes.iter_mut().filter(|_| !job.is_aligned) {
+        for (_, found) in job.volumes.iter_mut().filter(|_| job.when.is_some()) {
             found.forget_removal_after(match self.goal {
                 Goal::Time(at) => at,
                 _ => found.unix_ms(),
@@ -299,14 +379,42 @@ impl Disaster<'_> {
         }
     }
 
+    /// Moves a job's volumes to one moment, as far as the flags allow that. Otherwise notes why they are not.
     async fn align(&self, job: &mut Job) -> Result<(), Error> {
-        if matches!(self.goal, Goal::Latest) {
-            job.doubt =
-                (job.volumes.len() > 1).then(|| "each worker gets its own latest state".into());
-        } else if job.is_aligned {
-            let at_any_cost = matches!(self.goal, Goal::Cut { at_any_cost: true });
-            let cuts = Cuts::of(job.archived.as_ref());
-            job.doubt = Box::pin(cuts.align(&mut job.volumes, at_any_cost)).await?;
+        let (cuts, volumes) = (Cuts::of(job.archived.as_ref()), &mut job.volumes);
+        job.doubt = None;
+        if self.alignment == Alignment::Independent || volumes.len() < 2 {
+            return Ok(());
+        }
+
+        let mut states = volumes.iter().map(|it| &it.1);
+        let (at, doubt) = match job.when {
+            None => {
+                let at_any_cost = self.alignment == Alignment::AtAnyCost;
+                (None, cuts.align(volumes, at_any_cost).await?)
+            }
+            Some(When::At(at)) => {
+                let doubt = states.find_map(|it| cuts.doubt(it, at).or_else(|| it.inexact.clone()));
+                (Some(at), doubt)
+            }
+            Some(_) => {
+                let are_apart = !states.is_sorted_by(|a, b| a.unix_ms() == b.unix_ms());
+                let why = "their bookmarks were made one by one, and not by `job bookmark`";
+                let inexact = volumes.iter().find_map(|it| it.1.inexact.clone());
+                job.doubt = inexact.or_else(|| are_apart.then(|| why.into()));
+                return Ok(());
+            }
+        };
+
+        if doubt.is_some()
+            && self.commands.fallback == Fallback::TakeNearest
+            && cuts.move_to_nearest(volumes, at).await?
+        {
+            for (_, found) in volumes {
+                found.inexact.clone_from(&doubt);
+            }
+        } else {
+            job.doubt = doubt;
         }
         Ok(())
     }
@@ -351,7 +459,7 @@ impl Disaster<'_> {
                     }
                 }
                 if job.volumes[nth].1.inexact.is_some() {
-                    self.align(job).await?;
+                    Box::pin(self.align(job)).await?;
                 }
                 return Ok(());
             }

@@ -27,6 +27,7 @@ use crate::{
     node::backup::{self, OldCluster},
     quote::quoted,
 };
+use disaster::{Alignment, Goal};
 use summary::{Restored, Summary};
 
 /// Make, check, restore and prune backups of the cluster
@@ -133,6 +134,7 @@ With --to no cluster is needed, and nobody is fenced.
 
 The node that starts from --data-dir is the only member of a new cluster; the others join it with empty directories. Workers keep
 the epochs that they had at the time of the backup. One whose own files are intact sends what the backup lacks when it is restarted.
+After a restore from an archive to a time or a savepoint, it keeps those changes to itself and refuses to go on.
 Revocations of certificates made after the backup are forgotten.
 
 Without --retire-old-cluster the cluster of the backup is left alone, so that a backup can be opened beside it. If its members come
@@ -142,14 +144,16 @@ back there are two clusters, and clients that have endpoints of both refuse to w
         from: Which,
         #[command(flatten)]
         worker: Box<one_worker::OneWorker>,
-        /// State to restore: the newest, the job's recovery line, a checkpoint, a time, a bookmark or a savepoint [default: latest;
-        /// for a cluster from an archive, the newest moment that all workers of a job have]
+        /// State to restore: the newest, the job's recovery line, a checkpoint, a time, a bookmark or a savepoint [default: latest]
         #[arg(long, value_name = "latest|line|ID|TIME|NAME", value_parser = when::at)]
         at: Option<At>,
         /// Restore all workers of a job to the same moment, even if one worker's lag or corruption
         /// makes the others lose more than one archive interval
         #[arg(long, conflicts_with_all = ["at", "to"])]
         consistent: bool,
+        /// Give each worker of `run` its own state, even if the workers of a job are then at different moments
+        #[arg(long, conflicts_with_all = ["consistent", "to"])]
+        independent: bool,
         /// Data directory to make: new, empty, or that of a stopped server that was never admitted
         #[arg(long, value_name = "DIR", value_parser = local_path())]
         data_dir: Option<PathBuf>,
@@ -157,7 +161,7 @@ back there are two clusters, and clients that have endpoints of both refuse to w
         /// they find this node at the peer address of one of them
         #[arg(long)]
         retire_old_cluster: bool,
-        /// If a state needs an object of the archive that cannot be read, take the nearest earlier one, with a warning
+        /// If the requested state is missing, unreadable or uncertain, take the closest earlier one, with a warning
         #[arg(long)]
         nearest: bool,
     },
@@ -206,12 +210,6 @@ impl Which {
                 },
                 ..commands
             }),
-            _ if self.nearest => {
-                return Err(Failure::usage(
-                    "--nearest is for an archive, but this location holds no archive; to choose a \
-                     full backup in S3, use --backup",
-                ));
-            }
             _ if self.cluster.is_some() => {
                 return Err(Failure::usage(
                     "--cluster is for an archive, but this location holds no archive; to choose a \
@@ -348,6 +346,7 @@ impl Verb {
                 mut worker,
                 at,
                 consistent,
+                independent,
                 data_dir,
                 retire_old_cluster,
                 nearest,
@@ -355,17 +354,12 @@ impl Verb {
                 let from = Which { nearest, ..from };
                 match data_dir {
                     Some(dir) => {
-                        Box::pin(restore_cluster(
-                            &opener,
-                            from,
-                            &dir,
-                            retire_old_cluster,
-                            (at, consistent),
-                        ))
-                        .await?
+                        let wanted = (at, Alignment::of(consistent, independent));
+                        let done = restore_cluster(&opener, from, &dir, retire_old_cluster, wanted);
+                        Box::pin(done).await?
                     }
                     None => {
-                        worker.at = at;
+                        (worker.at, worker.nearest) = (at, nearest);
                         until_signal(Box::pin(restore_worker(&opener, from, *worker))).await?
                     }
                 }
@@ -417,7 +411,7 @@ async fn restore_cluster(
     from: Which,
     data_dir: &Path,
     retires: bool,
-    (at, consistent): (Option<At>, bool),
+    (at, alignment): (Option<At>, Alignment),
 ) -> Result<(), Failure> {
     let (is_named, old) = (
         from.backup.is_some(),
@@ -430,7 +424,7 @@ async fn restore_cluster(
     let source = match from.find(opener).await?.0 {
         Found::Archive(archive) => {
             return archive
-                .restore_cluster(data_dir, old, disaster::Goal::of(at, consistent)?)
+                .restore_cluster(data_dir, old, (Goal::of(at)?, alignment))
                 .await;
         }
         Found::Backup(_) if at.is_some() => {
@@ -444,10 +438,9 @@ async fn restore_cluster(
     if let (Source::Bucket(bucket, _), false) = (&source, is_named) {
         s3::require_one_cluster(bucket).await?;
     }
-    let (mut summary, new) = (
-        Summary::of(&source),
-        source.restore(opener.context, data_dir, old).await?,
-    );
+    let are_independent = alignment == Alignment::Independent;
+    let new = source.restore(opener.context, data_dir, old, are_independent);
+    let (new, mut summary) = (new.await?, Summary::of(&source));
     summary.restored = Some(Restored::new(data_dir, source.manifest().cluster, new, old));
     summary.show(opener.context)
 }

@@ -39,6 +39,8 @@ pub(super) struct OneWorker {
     /// A whole cluster takes this flag too, so it is not of this group.
     #[arg(skip)]
     pub(super) at: Option<At>,
+    #[arg(skip)]
+    pub(super) nearest: bool,
     /// Only this file or directory of a worker of `run`, relative to the worker's directory; may be repeated
     #[arg(long, value_parser = arguments::inner_path())]
     path: Vec<PathBuf>,
@@ -127,7 +129,8 @@ impl OneWorker {
     ) -> Result<WorkerRow, Failure> {
         let (worker, options) = self.options()?;
         let choose = async |client: &Client| resolve(self.at, client, &worker).await;
-        workers::restore_one(context, (source, scratch), (options, &self.path), choose).await
+        let wanted = (options, &self.path[..], self.nearest);
+        workers::restore_one(context, (source, scratch), wanted, choose).await
     }
 
     /// Restores a worker from the state of its job. A time has chosen that state already.

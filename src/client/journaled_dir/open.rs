@@ -9,7 +9,7 @@ use super::{
     new_beginning::{self, Place},
     scan::Scanner,
     trim::Trimmer,
-    went_back::{There, how_to_adopt},
+    went_back::{InCluster, There, how_to_adopt},
 };
 use crate::{
     client::{
@@ -130,7 +130,15 @@ impl Opening<'_> {
         let makes_room = room_to_start(mode, length);
         let options = (append_options(&self.options), makes_room.clone());
         let stream = copy.open_stream(identity.epoch, there.tail, length, options);
-        let stream = stream.await?;
+        let stream = match stream.await {
+            Err(error)
+                if matches!(error.rejected(), Some(Rejected::EpochFenced { .. }))
+                    && self.is_abandoned(identity.epoch).await? =>
+            {
+                return Ok(None);
+            }
+            opened => opened?,
+        };
         identity.journals.insert(name.clone(), JournalKind::Ops);
         // Nothing in the directory is synced from here on, so it counts only during this boot of the machine.
         let boot = identity::this_boot().unwrap_or_else(|| "unknown".into());
@@ -183,6 +191,12 @@ impl Opening<'_> {
         }))
     }
 
+    /// Whether the cluster was restored to an earlier state on purpose, after the directory got this epoch.
+    async fn is_abandoned(&self, held: Epoch) -> Result<bool, ClientError> {
+        let found = InCluster::ask(self.place.client, &self.place.journal.owner, "");
+        Ok(Box::pin(found).await?.has_abandoned(held))
+    }
+
     /// Attaches to the worker under the directory's epoch. Returns `None` if the cluster may have lost that epoch.
     async fn attach(&self) -> Result<Option<WorkerIdentity>, ClientError> {
         let (worker, known) = (
@@ -200,7 +214,8 @@ impl Opening<'_> {
             && let Ok(Some(stat)) = self.place.client.stat_worker(worker).await
             && let Some(lost) = stat.lost_epoch
         {
-            let mut known = known.filter(|_| lost == held.0);
+            let goes_on = lost == held.0 && !self.is_abandoned(*held).await?;
+            let mut known = known.filter(|_| goes_on);
             if let Some(identity) = &mut known {
                 identity.epoch = Epoch(stat.epoch);
             }

@@ -16,12 +16,17 @@ use crate::{
     },
 };
 
+/// The cause of [`Doubt::Abandoned`].
+pub(in crate::client) const ABANDONED: &str = "the cluster was restored to an earlier state on purpose, and this directory may have later changes";
+
 /// What a cluster knows of a worker.
 #[derive(Debug, Clone, Default)]
 pub(in crate::client) struct InCluster {
     pub(in crate::client) cluster: String,
     /// The epoch of a new worker: above those of all removed ones, and far above after a recovery. 0 from an earlier release.
     first_epoch: u64,
+    /// The operator has given up the changes of smaller epochs, by restoring the cluster to an earlier state.
+    abandoned_below: Epoch,
     /// `None`: the worker is unknown.
     pub(in crate::client) epoch: Option<Epoch>,
     /// The epoch that an open has put in place of `epoch` in a restored cluster, without a takeover.
@@ -64,6 +69,7 @@ impl There {
 /// Why a directory is not taken for the worker's current one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::client) enum Doubt {
+    Abandoned,
     OtherCluster,
     Removed,
     Fenced,
@@ -93,6 +99,7 @@ impl InCluster {
         let mut found = Self {
             cluster,
             first_epoch: listed.first_epoch,
+            abandoned_below: Epoch(listed.abandoned_below_epoch),
             ..Self::default()
         };
         let wanted = Some(wire::worker_to_pb(worker));
@@ -142,11 +149,15 @@ impl InCluster {
         let Some(doubt) = self.doubt(held, provenance) else {
             return Ok(());
         };
-        if self.epoch > Some(held) {
+        if self.epoch > Some(held) && doubt != Doubt::Abandoned {
             // The cluster's own refusal says who took over.
             client.open_worker(worker, Some(held)).await?;
         }
         let why = match doubt {
+            Doubt::Abandoned => format!(
+                "{ABANDONED}. To go on with that state, move the directory aside and restore the \
+                 worker"
+            ),
             Doubt::OtherCluster => format!(
                 "the directory was used with cluster {}, but the endpoints lead to cluster {}",
                 provenance.cluster.as_deref().unwrap_or_default(),
@@ -178,7 +189,15 @@ impl InCluster {
         era > 0 && (self.is_blank || self.epoch.is_none_or(|epoch| epoch.era() < era))
     }
 
+    /// Whether the operator has given up what a directory with this epoch has beyond the cluster.
+    pub(in crate::client) fn has_abandoned(&self, held: Epoch) -> bool {
+        held < self.abandoned_below
+    }
+
     pub(in crate::client) fn doubt(&self, held: Epoch, provenance: &Provenance) -> Option<Doubt> {
+        if self.has_abandoned(held) {
+            return Some(Doubt::Abandoned);
+        }
         let is_same = provenance.cluster.as_ref().map(|id| *id == self.cluster);
         // Only `recover` and `backup restore` give a cluster a new id, and both skip epochs.
         if is_same == Some(false) && (1..EPOCHS_SKIPPED).contains(&self.first_epoch) {

@@ -239,6 +239,7 @@ impl pb::workers_server::Workers for Node {
         Ok(Response::new(pb::ListWorkersResponse {
             workers: workers.collect(),
             first_epoch: shared.state.counters().first_epoch.0,
+            abandoned_below_epoch: shared.state.counters().abandoned_below.0,
             applied_index: shared.log_index,
             stale: false,
         }))

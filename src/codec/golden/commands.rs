@@ -332,7 +332,14 @@ pub(super) fn commands() -> Vec<(&'static str, Command)> {
         ),
         (
             "fence-past",
-            Command::FencePast(crate::domain::FencePast { at_unix_ms: 1 }),
+            Command::FencePast(crate::domain::FencePast::at(1)),
+        ),
+        (
+            "fence-past-abandoning",
+            Command::FencePast(crate::domain::FencePast {
+                at_unix_ms: 1,
+                abandons_later: true,
+            }),
         ),
         (
             "report-copy",

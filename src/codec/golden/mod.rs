@@ -310,6 +310,7 @@ fn records() -> Vec<(&'static str, Vec<u8>)> {
         hash: 0x0123_4567_89ab_cdef,
         version: ClusterVersion::FIRST,
         first_epoch: Epoch(1),
+        abandoned_below: Epoch(0),
         removed_generations: 0,
     };
     let place = Place {

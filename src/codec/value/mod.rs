@@ -409,6 +409,7 @@ pub fn encode_counters(counters: Counters) -> Vec<u8> {
             Epoch(1) => 0,
             Epoch(first) => first,
         },
+        abandoned_below: counters.abandoned_below.0,
         removed_generations: counters.removed_generations,
     };
     let format = match counters.version {
@@ -441,6 +442,7 @@ pub fn decode_counters(raw: Bytes) -> Result<Counters, CodecError> {
         hash: stored.hash,
         version,
         first_epoch: Epoch(stored.first_epoch.max(1)),
+        abandoned_below: Epoch(stored.abandoned_below),
         removed_generations: stored.removed_generations,
     })
 }

@@ -243,7 +243,7 @@ proptest! {
         let [next_worker, next_journal, next_node, writer, hash, epoch, removed_generations] = numbers;
         let first_epoch = Epoch(epoch.max(1));
         let last_deleted_writer = Writer(writer);
-        let counters = Counters { next_worker, next_journal, next_node, last_deleted_writer, hash, version, first_epoch, removed_generations };
+        let counters = Counters { next_worker, next_journal, next_node, last_deleted_writer, hash, version, first_epoch, abandoned_below: Epoch(epoch / 2), removed_generations };
         let raw = encode_counters(counters);
         prop_assert_eq!(decode_counters(raw.clone().into()), Ok(counters));
         prop_assert!(is_damage(decode_counters(damage(raw, bit, keep)), COUNTERS));

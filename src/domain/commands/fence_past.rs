@@ -17,6 +17,19 @@ const EPOCH_MS: u64 = 10;
 #[non_exhaustive]
 pub struct FencePast {
     pub(crate) at_unix_ms: u64,
+    /// Whether the operator has chosen an earlier state than the latest, so that no survivor may upload its later changes.
+    pub(crate) abandons_later: bool,
+}
+
+#[cfg(test)]
+impl FencePast {
+    /// That of a cluster with the latest state.
+    pub(crate) fn at(at_unix_ms: u64) -> Self {
+        Self {
+            at_unix_ms,
+            abandons_later: false,
+        }
+    }
 }
 
 /// The first epoch of a new cluster, in the era after `known`.
@@ -53,7 +66,29 @@ impl State {
         for job in Vec::from_iter(self.jobs.keys().cloned()) {
             self.fence_job_past(&job, &restored, changes);
         }
+        if fence.abandons_later {
+            self.abandon_later_changes(&restored, changes);
+        }
         Decision::Recorded
+    }
+
+    /// Keeps the survivors from uploading what they have beyond this cluster's state.
+    ///
+    /// The workers of `run` go on from their restored files, as if a host without a copy had taken
+    /// them over. So hosts of every release keep a newer copy to themselves.
+    fn abandon_later_changes(&mut self, by: &TakeoverInfo, changes: &mut Vec<StoreChange>) {
+        self.counters.abandoned_below = self.counters.first_epoch;
+        for (id, mut lease) in self.leases.clone() {
+            let epoch = self.workers[&id].epoch.0;
+            let journals = self.fence_worker(id, by.clone(), changes);
+            let ends = journals.values().map(|(_, _, tail)| tail.0);
+            lease.copies.get_or_insert_default().continued = Some(pb::CopyPosition {
+                epoch,
+                end: ends.max().unwrap_or(0),
+                is_complete: false,
+            });
+            self.put_lease(id, lease);
+        }
     }
 
     /// A lost cluster may have issued rollback epochs up to this one.
@@ -66,7 +101,7 @@ impl State {
     }
 }
 
-message! { FencePast = pb::FencePast { at_unix_ms } }
+message! { FencePast = pb::FencePast { at_unix_ms, abandons_later } }
 
 #[cfg(test)]
 mod tests {

@@ -116,13 +116,15 @@ impl State {
     }
 
     /// The same for the open of a journal, unless the caller compares the journal's end with its
-    /// own. A stream that reconnects names its writer, and compares the end by itself.
+    /// own. A stream that reconnects names its writer, and compares the end by itself. Neither may
+    /// upload changes that the operator has abandoned.
     pub(in crate::domain) fn fence_open(
         &self,
         worker: &Worker,
         open: &OpenJournal,
     ) -> Result<(), Rejected> {
-        match open.expected.is_some() || open.expected_writer.is_some() {
+        let compares = open.expected.is_some() || open.expected_writer.is_some();
+        match compares && open.epoch >= self.counters.abandoned_below {
             true => worker.fence(open.epoch),
             false => self.fence_lost(worker, open.epoch),
         }

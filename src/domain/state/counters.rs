@@ -20,6 +20,8 @@ pub struct Counters {
     pub version: ClusterVersion,
     /// Smaller epochs are not given any more.
     pub first_epoch: Epoch,
+    /// The operator has given up what was written under smaller epochs and is not in this cluster. 0 if nothing was given up.
+    pub abandoned_below: Epoch,
     /// The generations of the removed workers' endpoints, plus 1 for each worker: keeps [`State::endpoint_changes`] growing.
     ///
     /// [`State::endpoint_changes`]: super::State::endpoint_changes
@@ -36,6 +38,7 @@ impl Default for Counters {
             hash: 0,
             version: ClusterVersion::FIRST,
             first_epoch: Epoch(1),
+            abandoned_below: Epoch(0),
             removed_generations: 0,
         }
     }

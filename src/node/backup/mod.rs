@@ -14,7 +14,7 @@ use std::{
 
 use super::{recover::Position, succession};
 use crate::{
-    domain::{ClusterId, Member, NodeId, State},
+    domain::{ClusterId, JobName, Member, NodeId, State},
     env::{fs, rng, task},
     raft::{begin_restored, checksum, end_of_image},
     storage::{
@@ -61,6 +61,11 @@ pub enum BackupError {
     /// The directory for a restore holds something.
     #[error("{} is not empty: a backup can be restored only into a new or empty data directory", .0.display())]
     NotEmpty(PathBuf),
+    /// The backup was made in the middle of a rewind of this job.
+    #[error(
+        "the workers of job {0} are at different moments in this backup: `job rewind` had rewound only some of the workers"
+    )]
+    PartlyRewound(JobName),
     /// There is not enough space.
     #[error("{} has {free} bytes free, but {needed} are needed", path.display())]
     NoSpace {
@@ -251,6 +256,8 @@ pub(crate) async fn copy_image(
 pub(crate) struct Restoring {
     /// The empty directory into which the caller puts the files of the image, synced.
     pub(crate) image: PathBuf,
+    /// Whether the image is an earlier state than the latest, which no surviving worker may overwrite.
+    abandons_later: bool,
     manifest: Manifest,
     data_dir: PathBuf,
     lock: fs::File,
@@ -264,6 +271,7 @@ impl Restoring {
             fs::create_private_dir_all(&image).map_err(StorageError::io("create", &image))?;
             Ok(Self {
                 image,
+                abandons_later: false,
                 manifest,
                 data_dir,
                 lock,
@@ -274,17 +282,18 @@ impl Restoring {
 
     /// Installs the image, and gives the directory a log and an identity.
     pub(crate) async fn finish(self, old: OldCluster) -> Result<(ClusterId, NodeId), BackupError> {
-        self.finish_with(old, |_| {}).await
+        self.finish_with(old, |_| Ok(())).await
     }
 
-    /// The same, and shows the backup's state to `inspect`.
+    /// The same, and shows the backup's state to `inspect`, which may refuse it.
     pub(crate) async fn finish_with(
         self,
         old: OldCluster,
-        inspect: impl FnOnce(&State),
+        inspect: impl FnOnce(&State) -> Result<(), BackupError>,
     ) -> Result<(ClusterId, NodeId), BackupError> {
         let Self {
             image,
+            abandons_later,
             manifest,
             data_dir,
             lock: _lock,
@@ -295,7 +304,7 @@ impl Restoring {
             state::open(&state_dir, STATE_BYTES)?.install(&image)
         });
         let state = installed.await?;
-        inspect(&state);
+        inspect(&state)?;
         let node = NodeId(state.counters().next_node);
         let incarnation = rng::u64();
         let (wal, _) = Wal::open(
@@ -316,6 +325,7 @@ impl Restoring {
             manifest.last.log_id(),
             member,
             manifest.made_at_unix_ms,
+            abandons_later,
         )
         .await;
         begun.map_err(StorageError::io("write the log of", &data_dir))?;

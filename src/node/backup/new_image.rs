@@ -46,6 +46,11 @@ impl NewImage {
         Ok(fs::available_bytes(nearest).map_err(StorageError::io("inspect", nearest))?)
     }
 
+    /// Notes that the operator has chosen an earlier state than the latest.
+    pub(crate) fn abandon_later_changes(&mut self) {
+        self.restoring.abandons_later = true;
+    }
+
     /// Sets the length of a base that was added with an estimate.
     pub(crate) async fn end_base(
         &mut self,

@@ -96,11 +96,13 @@ impl Workers {
             stats.push(worker_stat(state, worker, now));
             true
         });
+        let counters = view.read().counters();
         let empty = pb::ListWorkersResponse {
             workers: Vec::new(),
             applied_index: served.applied_index,
             stale: served.stale,
-            first_epoch: view.read().counters().first_epoch.0,
+            first_epoch: counters.first_epoch.0,
+            abandoned_below_epoch: counters.abandoned_below.0,
         };
         Ok((list, empty))
     }

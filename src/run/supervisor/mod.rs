@@ -54,7 +54,8 @@ const CHECK_EVERY: Duration = Duration::from_millis(100);
 const RESTART_AFTER: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
 
 const WENT_BACK: &str = "the cluster was restored or recovered, so the program was ended; the \
-    local copy is kept, and the next start sends it to the cluster";
+    local copy is kept, and the next start sends it to the cluster, unless an earlier state was \
+    restored on purpose";
 
 struct Supervisor<'a> {
     run: &'a Run,

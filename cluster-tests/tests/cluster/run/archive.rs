@@ -104,6 +104,16 @@ pub(super) async fn restored(host: &Host, at: &str) -> String {
     .await
 }
 
+/// The same for a time that the archive lacks, which is refused until `--nearest` is added.
+pub(super) async fn nearest(host: &Host, at: &str) -> String {
+    for target in ["shop/db --to", "--data-dir"] {
+        let script = format!("sh a restore --at {at} {target} /srv/none");
+        host.fails(&script, 4, &["--nearest"]).await;
+    }
+    host.sh("test ! -e /srv/none").await;
+    restored(host, &format!("{at} --nearest")).await
+}
+
 /// Writes the file `f` in the mount, and returns a time at which it has that content.
 pub(super) async fn write(host: &Host, text: &str) -> String {
     host.sh(&format!("printf {text} >/srv/shop/f; sync /srv/shop"))
@@ -253,7 +263,7 @@ async fn a_failing_bucket_costs_a_gap_and_prune_keeps_what_is_needed() {
     s3.heal();
     assert_eq!(caught_up(&cluster).await.gap_workers, 1);
     finds(&cluster, "archive_gap", true).await;
-    assert!(restored(&host, &lost).await.contains("has a gap until"));
+    assert!(nearest(&host, &lost).await.contains("has a gap until"));
 
     phase("folds bring a new base, and no gap");
     let (gaps, count) = (caught_up(&cluster).await.gaps, folds(&cluster).await);
@@ -273,7 +283,7 @@ async fn a_failing_bucket_costs_a_gap_and_prune_keeps_what_is_needed() {
     cluster.kill9_all();
     prune_while_requests_fail(&s3, &host).await;
     assert!(
-        restored(&host, &before)
+        nearest(&host, &before)
             .await
             .ends_with("thinned the states of that time\nmarked")
     );

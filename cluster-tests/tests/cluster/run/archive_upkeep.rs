@@ -65,7 +65,7 @@ async fn times_that_expire_during_an_outage_are_a_gap() {
     restart_after(&mut cluster, &host, "true").await;
     host.sh(&format!("while $BIN restore shop/db --copy --at {saturday} --to /srv/x; do rm -r /srv/x; done; mv away archive")).await;
     assert_eq!(caught_up(&cluster).await.gap_workers, 1);
-    let said = restored(&host, &saturday).await;
+    let said = super::archive::nearest(&host, &saturday).await;
     assert!(
         said.contains("has a gap") && said.ends_with("friday"),
         "{said}"

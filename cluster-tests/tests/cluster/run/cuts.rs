@@ -1,4 +1,4 @@
-//! Money moves between three workers of one job. Every restore that does not warn has the right total.
+//! Money moves between three workers of one job. Every restore that succeeds has the right total.
 
 use dos_cluster_tests::{ClusterOptions, eventually, load::scramble, phase, wait::check};
 
@@ -17,15 +17,16 @@ fn entries(checked: &str) -> u64 {
     entries.parse().unwrap()
 }
 
-/// The number of entries in the restored ledgers; `None` after a warning or a refusal.
+/// The number of entries in the restored ledgers; `None` after a refusal.
 async fn restored(host: &Host, restore: &str, at: &str) -> Option<u64> {
     let script = format!(
         "rm -rf out; mkdir out; for w in a b c; do {restore} bank/$w --at {at} --to out/$w; done"
     );
     let output = host.output(&script).await;
-    if output.code == 4 || output.done().stderr.contains("warning") {
+    if output.code == 4 {
         return None;
     }
+    let _ = output.done();
     Some(entries(
         &host.sh("python3 $PROGRAMS/bank.py check out/*").await,
     ))
@@ -48,7 +49,7 @@ async fn await_segments(host: &Host, count: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_total_is_right_in_every_restore_that_does_not_warn() {
+async fn the_total_is_right_in_every_restore_that_succeeds() {
     if !is_possible() {
         return;
     }
@@ -99,7 +100,7 @@ async fn the_total_is_right_in_every_restore_that_does_not_warn() {
         for at in &times {
             quiet += usize::from(restored(&host, source, at).await.is_some());
         }
-        assert!(quiet > 0, "only the exact time of a state gets a warning");
+        assert!(quiet > 0, "only the exact time of a state is refused");
     }
 
     phase("a rewind to the savepoint, and back");
@@ -148,13 +149,29 @@ async fn the_total_is_right_in_every_restore_that_does_not_warn() {
 
     phase("a worker that lags by more than an interval, and times that were uploaded late");
     let restore = "$BIN backup restore lost --key-file key --data-dir";
+    host.sh("cp -a lost whole").await;
     host.sh("for it in $(du -s lost/*/*/segments | sort -n | tail -n1 | cut -f2); do late=$(ls $it | grep -vxFf early); cd $it; rm $late; done").await;
-    host.fails(
-        &format!("{restore} lagging"),
-        0,
-        &["s behind", "--consistent"],
-    )
+    let flags = ["s behind", "--nearest", "--independent"];
+    for at in ["", "--at latest"] {
+        host.fails(&format!("{restore} lagging {at}"), 4, &flags)
+            .await;
+    }
+    host.sh(&format!(
+        "test ! -e lagging; {restore} lagging --independent"
+    ))
     .await;
+    for at in ["latest", &times[3]] {
+        cluster.kill9_all();
+        cluster.nodes[0].wipe();
+        host.sh(&format!(
+            "rm -r archive; cp -a lost archive; sh a restore --data-dir node1 --at {at} --nearest"
+        ))
+        .await;
+        crate::operator::servers::grow_from(&mut cluster, 0).await;
+        assert!(restored(&host, HISTORY, "latest").await.unwrap() < saved);
+    }
+    cluster.kill9_all();
+    host.sh("rm -r archive; cp -a whole archive").await;
     host.sh("touch -d '2 hours' archive/*/*/segments/*").await;
     // Thinning affects a time only if a transfer follows in the same minute.
     let at = times.iter().min_by_key(|it| it.rsplit(':').next()).unwrap();

@@ -10,12 +10,13 @@ use super::{
 use crate::operator::servers;
 
 /// Restores `j/a` and then the whole cluster as of a time. Returns the worker's checkpoint, or
-/// `None` if both commands have warned.
+/// `None` if both commands need `--nearest`, and then warn.
 async fn restored_at(host: &Host, at: &str) -> Option<String> {
     let mut inexact = Vec::new();
     for target in ["--data-dir new", "j/a --to one"] {
         let script = format!(
-            "rm -rf new one; sh a restore {target} --at {at} -o json >said 2>notes
+            "rm -rf new one; get() {{ sh a restore {target} --at {at} -o json \"$@\" >said 2>notes; }}
+            get && echo exact || {{ [ $? = 4 ]; grep -q -- --nearest notes; test ! -e new -a ! -e one; get --nearest; }}
             echo $(grep -c warning: notes) $(jq '.workers | all(has(\"inexact\"))' said)"
         );
         inexact.push(sh(host, &script).await);
@@ -23,12 +24,12 @@ async fn restored_at(host: &Host, at: &str) -> Option<String> {
     if inexact == ["1 true"; 2] {
         return None;
     }
-    assert_eq!(inexact, ["0 false"; 2], "at {at}");
+    assert_eq!(inexact, ["exact\n0 false"; 2], "at {at}");
     Some(sh(host, "tail -n1 one/log").await)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_time_gives_the_state_that_a_job_had_then_or_a_warning() {
+async fn a_time_gives_the_state_that_a_job_had_then_or_is_refused() {
     let Some((mut cluster, host)) = site().await else {
         return;
     };
@@ -60,7 +61,7 @@ async fn a_time_gives_the_state_that_a_job_had_then_or_a_warning() {
         (&idle, Some("1")),
         (&still_idle, Some("1")),
         (&in_outage, None),
-        (&last, Some("6")),
+        (&last, None),
     ] {
         assert_eq!(restored_at(&host, at).await.as_deref(), expected, "{at}");
     }
@@ -78,12 +79,8 @@ async fn a_time_gives_the_state_that_a_job_had_then_or_a_warning() {
         .await;
     host.fails(&format!("{one} 2999-01-01T00:00Z"), 4, &["in the future"])
         .await;
-    let late = sh(&host, &format!("echo @$(($(date -d {last} +%s) + 11))")).await;
-    host.sh(&format!(
-        "until {one} {late}; do rm -rf one; sleep 0.5; done"
-    ))
-    .await;
-    assert_eq!(restored_at(&host, &late).await, None);
+    let after_all = format!("{one} {last} --nearest >&2; tail -n1 one/log");
+    assert_eq!(sh(&host, &after_all).await, "6");
 
     phase("a lost manifest, and a pruned one");
     host.sh(&format!(

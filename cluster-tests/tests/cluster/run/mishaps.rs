@@ -1,5 +1,5 @@
 //! The second half of the archive's seeded test. `moments.rs` draws events that must cost no state. These may cost some, but each restore
-//! is exact, or earlier with a warning, or refused. The worker's file holds a number that grows, so a later state shows at once.
+//! is exact or refused, unless `--nearest` allows an earlier one. The worker's file holds a number that grows, so a later state shows at once.
 //!
 //! `DOS_TEST_SEED` runs another seed, and `DOS_TEST_STEPS` another number of mishaps.
 
@@ -79,9 +79,10 @@ impl Play {
             format!("rm -rf /srv/c; {by} shop/db --at {at} --to /srv/c >&2; cat /srv/c/f || true");
         let output = self.host.output(&script).await;
         let found = output.stdout.parse().ok();
+        let may_be_earlier = by.contains("--nearest") && output.stderr.contains("warning: ");
         match output.code {
             0 if found == Some(number) => Outcome::Exact,
-            0 if found < Some(number) && output.stderr.contains("warning: ") => Outcome::Earlier,
+            0 if found < Some(number) && may_be_earlier => Outcome::Earlier,
             4 | 6 => Outcome::Refused,
             _ => panic!("{by} at {at} should give {number}: {output:#?}"),
         }
@@ -228,7 +229,13 @@ async fn each_restore_is_exact_or_warned_of_or_refused() {
     }
     play.cluster.kill9_all();
     for (number, at) in play.times.iter().enumerate() {
-        let outcome = play.restore(ARCHIVE, at, number).await;
+        let mut outcome = play.restore(ARCHIVE, at, number).await;
+        // Even a sound number may be the last of its chain.
+        if outcome == Outcome::Refused {
+            outcome = play
+                .restore(&format!("{ARCHIVE} --nearest"), at, number)
+                .await;
+        }
         assert!(
             outcome == Outcome::Exact || !sound.contains(&number),
             "{number} at {at}: {outcome:?}"

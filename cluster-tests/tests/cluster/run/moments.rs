@@ -322,7 +322,8 @@ async fn every_moment_is_restored_from_the_archive_after_all_machines_are_lost()
     play.hosts = [3, 4].map(|number| Host::new(&play.cluster, number));
     play.moments.append(&mut earlier);
     for moment in 0..play.moments.len() {
-        play.is_restored("sh a restore", moment).await;
+        // The archive cannot show that the worker was idle after a cluster's last upload.
+        play.is_restored("sh a restore --nearest", moment).await;
     }
     s3.assert_encrypted(&["a-secret", "shop/db"]).await;
     archive::restore_cluster(&mut play.cluster, &play.hosts[0]).await;

@@ -7,18 +7,16 @@ use super::{ArchivedJob, JobHead, JobState};
 use crate::{
     backup::{
         Error,
-        archive::{Archive, Fallback, Found, Search, format::Mark},
+        archive::{Archive, Fallback, Found, Search, chain::ChainId, format::Mark},
     },
     client::history::{When, exact_time},
-    domain::{
-        ClusterId,
-        history::{Marks, SECOND_MS},
-        job::PartialRewind,
-    },
+    domain::{ClusterId, history::SECOND_MS, job::PartialRewind},
 };
 
 /// Beyond the interval, a cut may cost the rest of a second and the time of an upload.
 const SLACK_MS: u64 = 3000;
+/// How many earlier times the search for a cut tries.
+const STEPS_MAX: usize = 16;
 const NO_MANIFEST: &str = "the archive does not show whether they were idle or behind, as with uploads before release 0.5.0";
 
 pub(crate) struct Cuts<'a> {
@@ -26,19 +24,6 @@ pub(crate) struct Cuts<'a> {
     recent: Vec<&'a JobState>,
     /// The newest manifest of each of the job's clusters.
     newest: Vec<&'a JobState>,
-}
-
-/// Whether the servers may have thinned the times around `at` before they uploaded them.
-fn may_be_thinned(found: &Found, at: u64) -> bool {
-    let mut uploads = found.index.changes();
-    uploads
-        .find(|it| it.segment.to > found.mark.position())
-        .is_some_and(|next| {
-            let step = Marks::step_ms(next.written.0.saturating_sub(at));
-            step > SECOND_MS
-                && !at.is_multiple_of(step)
-                && next.segment.first_date.0 <= at.next_multiple_of(step)
-        })
 }
 
 pub(crate) fn second_before(unix_ms: u64) -> u64 {
@@ -49,12 +34,14 @@ impl JobState {
     /// Where a worker's journal ended; 0 if it did not exist yet. `None` in another cluster.
     fn end_of(&self, found: &Found) -> Option<u64> {
         let id = &found.chain.id;
-        let listed = self
-            .manifest
-            .volumes
-            .iter()
-            .find(|it| it.journal == id.journal.0);
-        (id.cluster == self.cluster()).then(|| listed.map_or(0, |it| it.offset))
+        (id.cluster == self.cluster()).then(|| self.listed_end(id).unwrap_or(0))
+    }
+
+    /// The same, but `None` if the journal did not exist.
+    fn listed_end(&self, id: &ChainId) -> Option<u64> {
+        let mut volumes = self.manifest.volumes.iter();
+        let listed = volumes.find(|it| it.journal == id.journal.0)?;
+        (id.cluster == self.cluster()).then_some(listed.offset)
     }
 
     fn is_reached(&self, found: &Found, end: Mark) -> bool {
@@ -76,9 +63,19 @@ impl<'a> Cuts<'a> {
         }
     }
 
-    /// Says so if a rewind had reached only some of the job's workers at a time from `first` to
+    /// Tells a worker's search until when the manifests show the worker to be idle.
+    pub(crate) fn inform(&self, search: &mut Search) {
+        let (id, end) = (&search.newest().id, search.end().map(|it| it.offset));
+        let idle = self
+            .recent
+            .iter()
+            .filter(|it| end.is_some() && it.listed_end(id) == end);
+        search.idle_until_ms = idle.map(|it| it.unix_ms()).fold(0, u64::max);
+    }
+
+    /// The rewind that had reached only some of the job's workers at a time from `first` to
     /// `last`. The headers of these states may know more than the manifests.
-    fn rewind_doubt(&self, states: &[&Found], (first, last): (u64, u64)) -> Option<String> {
+    fn rewind_in(&self, states: &[&Found], (first, last): (u64, u64)) -> Option<PartialRewind> {
         let mut known = Vec::<PartialRewind>::new();
         for state in &self.newest {
             // An unfinished rewind has ended with its cluster.
@@ -98,9 +95,7 @@ impl<'a> Cuts<'a> {
                 && ended.any(|it| (it.from_unix_ms..=it.to_unix_ms).contains(&open.from_unix_ms))
         };
         let mut current = known.iter().filter(|it| !is_outdated(it));
-        current
-            .find(|it| it.overlaps(first, last))
-            .map(PartialRewind::doubt)
+        current.find(|it| it.overlaps(first, last)).copied()
     }
 
     /// The time before which a worker's state at `end` has all its changes.
@@ -109,40 +104,28 @@ impl<'a> Cuts<'a> {
         reached.map(|it| it.unix_ms()).fold(end.unix_ms, u64::max)
     }
 
-    /// Why the job's other workers may not be at the same moment as a state that a time has found.
+    /// Why the job's other workers may not fit a state that a time has found, even if all states are exact.
     pub(crate) fn doubt(&self, found: &Found, at: u64) -> Option<String> {
-        self.rewind_doubt(&[found], (second_before(at), at))
-            .or_else(|| self.upload_doubt(found, at).map(String::from))
+        let rewind = self.rewind_in(&[found], (second_before(at), at));
+        rewind.map(|it| it.doubt())
     }
 
-    /// The same, as far as the reason lies in the uploads.
-    fn upload_doubt(&self, found: &Found, at: u64) -> Option<&'static str> {
-        if may_be_thinned(found, at) {
-            return Some(
-                "the changes of that time were uploaded or copied over an hour later, and may be \
-                 thinned; give a whole minute, or after 30 days a whole hour",
-            );
-        }
-
-        let end = found
-            .index
-            .segments
-            .last()
-            .map_or(found.mark, |it| it.end());
-        let is_complete = at < self.complete_until(found, end);
-        match self.recent.first().and_then(|it| it.end_of(found)) {
-            None => (!is_complete).then_some(NO_MANIFEST),
-            Some(cut) => (found.mark.offset > cut || !is_complete && end.offset < cut)
-                .then_some("their uploads end at about that time; give an earlier one"),
-        }
+    /// The workers that had files at the time of the newest manifest.
+    pub(crate) fn workers(&self) -> impl Iterator<Item = &str> {
+        let newest = self.newest.first().into_iter();
+        let listed = newest.flat_map(|it| &it.manifest.volumes);
+        listed
+            .filter(|it| it.offset > 0)
+            .map(|it| it.worker.as_str())
     }
 
-    /// Says so if the job had another worker than these.
-    fn lacking(&self, workers: &[(Search, Found)]) -> Option<String> {
-        let is_there = |name: &str| workers.iter().any(|(search, _)| search.name() == name);
-        let mut listed = self.recent.first()?.manifest.volumes.iter();
-        let lacking = listed.find(|it| it.offset > 0 && !is_there(&it.worker))?;
-        Some(format!("{} is not restored", lacking.worker))
+    /// Whether all other workers are known to have been idle until after the newest change.
+    fn are_at_one_moment(&self, states: &[&Found]) -> bool {
+        let newest = states.iter().max_by_key(|it| it.unix_ms());
+        newest.is_none_or(|newest| {
+            let mut others = states.iter().filter(|it| it.worker != newest.worker);
+            others.all(|it| self.complete_until(it, it.mark) > newest.unix_ms())
+        })
     }
 
     /// The newest manifest that all states have reached, unless the cut at this `second` is newer.
@@ -168,7 +151,52 @@ impl<'a> Cuts<'a> {
         // A rewind is a change, so the newest change shows whether the last worker was rewound.
         let states: Vec<_> = workers.iter().map(|it| &it.1).collect();
         let newest_ms = states.iter().map(|it| it.unix_ms()).fold(0, u64::max);
-        Ok(self.rewind_doubt(&states, (newest_ms, newest_ms)).or(doubt))
+        let rewind = self.rewind_in(&states, (newest_ms, newest_ms));
+        Ok(rewind.map(|it| it.doubt()).or(doubt))
+    }
+
+    /// Moves the workers to the newest cut that is not after the time `at`, whatever that costs.
+    /// Returns false if it finds none; the workers then have arbitrary states.
+    pub(crate) async fn move_to_nearest(
+        &self,
+        workers: &mut [(Search, Found)],
+        at: Option<u64>,
+    ) -> Result<bool, Error> {
+        let newest_ms = |all: &[(Search, Found)]| all.iter().map(|it| it.1.unix_ms()).max();
+        if find_all(workers, None).await?
+            && self.align(workers, true).await?.is_none()
+            && (at.is_none() || newest_ms(workers) <= at)
+        {
+            return Ok(true);
+        }
+
+        let mut second = second_before(at.or(newest_ms(workers)).unwrap_or(0));
+        for _ in 0..STEPS_MAX {
+            if !find_all(workers, Some(When::At(second))).await? {
+                break;
+            }
+            let earlier = workers.iter().filter_map(|it| self.retreat(&it.1, second));
+            let Some(earlier) = earlier.min() else {
+                for (_, found) in workers.iter_mut() {
+                    found.forget_removal_after(second);
+                }
+                return Ok(true);
+            };
+            second = second_before(earlier.min(second.saturating_sub(1)));
+        }
+        Ok(false)
+    }
+
+    /// If a worker's state is not part of a cut at this second: an earlier time that may be one.
+    fn retreat(&self, found: &Found, second: u64) -> Option<u64> {
+        if let Some(rewind) = self.rewind_in(&[found], (second, second)) {
+            return Some(rewind.from_unix_ms.saturating_sub(1));
+        }
+        found.inexact.as_ref()?;
+        Some(match found.thinned_to_ms(second) {
+            Some(step) => second - second % step,
+            None => found.unix_ms(),
+        })
     }
 
     async fn move_to_cut(
@@ -176,11 +204,10 @@ impl<'a> Cuts<'a> {
         workers: &mut [(Search, Found)],
         at_any_cost: bool,
     ) -> Result<Option<String>, Error> {
-        let lacking = self.lacking(workers);
         let live = workers.iter().filter(|it| it.1.header.retired_ms.is_none());
         let untils = live.map(|(_, it)| (self.complete_until(it, it.mark), it.worker.clone()));
         let Some((until, slowest)) = untils.min() else {
-            return Ok(lacking);
+            return Ok(None);
         };
 
         // A retired worker holds no cut back, but must not be beyond the cut either.
@@ -189,18 +216,15 @@ impl<'a> Cuts<'a> {
             .iter_mut()
             .filter(|(_, it)| it.header.retired_ms.is_none() || it.unix_ms() > second)
             .collect();
-        if workers.len() < 2 {
-            return Ok(lacking);
-        }
-
         let states: Vec<_> = workers.iter().map(|it| &it.1).collect();
+        if self.are_at_one_moment(&states) {
+            return Ok(None);
+        }
         let manifest = self.reached_by(&states, second);
         let cut_ms = manifest.map_or(second, |it| it.unix_ms());
         let choice = |why: &str| {
             let time = exact_time(cut_ms);
-            Some(format!(
-                "{why}. Each worker has its latest state; with --consistent all go back to {time}"
-            ))
+            Some(format!("{why}, so their last common moment is {time}"))
         };
         if self.recent.is_empty() && !at_any_cost {
             return Ok(choice(NO_MANIFEST));
@@ -247,7 +271,7 @@ impl<'a> Cuts<'a> {
             *found = search.find(Some(when), search.fallback).await?;
             found.forget_removal_after(cut_ms);
         }
-        Ok(lacking)
+        Ok(None)
     }
 
     /// Makes the state that a time has found for one worker part of the job's cut at that time.
@@ -288,6 +312,19 @@ impl<'a> Cuts<'a> {
         *found = search.find(Some(When::At(second)), search.fallback).await?;
         Ok(None)
     }
+}
+
+/// Finds each worker's state anew. Returns false if one has none.
+async fn find_all(workers: &mut [(Search, Found)], when: Option<When>) -> Result<bool, Error> {
+    for (search, found) in workers {
+        *found = match search.find(when.clone(), search.fallback).await {
+            Err(Error::Unreadable(_) | Error::Absent(_) | Error::Unfinished { .. }) => {
+                return Ok(false);
+            }
+            other => other?,
+        };
+    }
+    Ok(true)
 }
 
 impl Search {

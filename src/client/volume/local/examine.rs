@@ -18,7 +18,7 @@ use crate::{
         journaled_dir::{
             new_beginning,
             open::COMPARED_BYTES,
-            went_back::{Doubt, InCluster},
+            went_back::{ABANDONED, Doubt, InCluster},
         },
         local_journal::{Beginning, LocalJournal, Scan, open_local_from, settle},
         mirror,
@@ -220,6 +220,9 @@ impl Examination<'_> {
 
     fn lineage(&self, identity: &WorkerIdentity) -> Result<Lineage, ClientError> {
         let (found, provenance) = (&self.found, &self.provenance);
+        if found.has_abandoned(identity.epoch) {
+            return Ok(Lineage::Abandoned);
+        }
         let has_new_id = provenance
             .cluster
             .as_ref()
@@ -404,6 +407,7 @@ impl Examination<'_> {
             Lineage::Removed => {
                 "that worker was removed, or the endpoints lead to another cluster".into()
             }
+            Lineage::Abandoned => ABANDONED.into(),
             Lineage::Same => "the cluster lacks some of its changes".into(),
             Lineage::WentOn => {
                 "the cluster was restored or recovered, and the worker has since run elsewhere"

@@ -45,6 +45,8 @@ pub(super) enum Lineage {
     RolledBack,
     /// It went back in either way, and the worker has gone on elsewhere.
     WentOn,
+    /// It was restored to an earlier state on purpose, so it wants no later changes.
+    Abandoned,
     /// The worker was removed; another one may have its name by now.
     Removed,
     Other,
@@ -204,6 +206,9 @@ mod tests {
             ("continued in place", 110, WentOn, at(NEXT_ERA, 200), Equal, Follow),
             ("gone on without it", 110, WentOn, at(NEXT_ERA, 100), Unknown, Refuse),
             ("gone on far without it", 110, WentOn, at(NEXT_ERA, 200), Differ, Refuse),
+            ("newer than the chosen state", 110, Abandoned, at(NEXT_ERA, 100), Unknown, Refuse),
+            ("younger than the chosen state", 110, Abandoned, at(0, 0), Unknown, Refuse),
+            ("part of the chosen state", 90, Abandoned, at(NEXT_ERA, 100), Equal, Follow),
             ("removed", 110, Removed, at(0, 0), Unknown, Refuse),
             ("removed and made anew", LOST, Removed, at(9, 200), Unknown, Refuse),
             ("wrong endpoints", 90, Other, at(9, 100), Differ, Refuse),

@@ -450,7 +450,7 @@ fn a_rollback_epoch_is_never_given_for_two_runs() {
     it.all_make(&["a"], "1:3");
     assert_eq!(it.roll_back(|it| it.failed_rollback_epoch = Some(0)), None);
 
-    it.accept(&Command::FencePast(FencePast { at_unix_ms: 70 }));
+    it.accept(&Command::FencePast(FencePast::at(70)));
     assert_eq!(it.roll_back(|_| {}).unwrap().rollback_epoch, 1_100_008);
 }
 

@@ -4,7 +4,7 @@ use super::*;
 
 impl Job {
     fn restore_cluster(&mut self, at_unix_ms: u64) {
-        self.accept(&Command::FencePast(FencePast { at_unix_ms }));
+        self.accept(&Command::FencePast(FencePast::at(at_unix_ms)));
     }
 
     fn warning(&self, name: &str, checkpoint: &str) -> Option<String> {

@@ -9,7 +9,7 @@ use crate::{
     operator::servers,
     run::{
         archive::{caught_up, start},
-        site::{Host, is_possible},
+        site::{Host, is_possible, next_second},
     },
 };
 
@@ -109,7 +109,7 @@ async fn repeated_disasters_issue_no_epoch_twice_and_leave_one_history() {
     let early = site
         .sh("$BIN backup create backup >&2; sleep 1; date -u +%FT%TZ")
         .await;
-    let earlier = format!("sh a restore --data-dir node1 --at {early}");
+    let earlier = format!("sh a restore --data-dir node1 --at {early} --nearest");
     let latest = "sh a restore --data-dir node1";
 
     let (mut epochs, mut rollback_epochs) = (BTreeSet::new(), BTreeSet::new());
@@ -155,6 +155,66 @@ async fn a_directory_uploads_its_journal_even_after_its_start_script_has_opened_
             $BIN backup restore now files/w --to out >&2; echo $(ls out | grep -v journal)";
         assert_eq!(site.sh(restored).await, files);
     }
+    site.cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_survivor_undoes_a_restore_to_an_earlier_time() {
+    let Some(mut site) = Site::start().await else {
+        return;
+    };
+    let (worker, home) = ("files/w".parse().unwrap(), site.cluster.dir().join("home"));
+    let work = async |site: &Site, file: &str| {
+        let (client, options) = (site.cluster.client(), JournaledDirOptions::default());
+        let dir = JournaledDir::open(&client, &worker, &home, options).await?;
+        dir.write_at(file, 0, b"x").unwrap();
+        dir.close().await.map(drop)
+    };
+    let run = |name: &str, script: &str| {
+        format!("$BIN run {name}/db --dir /srv/{name} -- sh -c 'cd /srv/{name}; {script}'")
+    };
+    work(&site, "good").await.unwrap();
+    for name in ["shop", "idle", "gone"] {
+        site.sh(&run(name, "echo good >f")).await;
+    }
+    caught_up(&site.cluster).await;
+    let before = next_second().await;
+    work(&site, "bad").await.unwrap();
+    site.sh(&run("shop", "echo bad >f")).await;
+    site.sh("$BIN worker rm gone/db --now --yes; until ls archive/*/notes/*.removed; do sleep 0.1; done").await;
+    caught_up(&site.cluster).await;
+    site.cluster.kill9_all();
+    site.sh(&format!(
+        "sh a restore --data-dir new --at {before} 2>&1 | grep -- --nearest"
+    ))
+    .await;
+    site.disaster(&format!(
+        "sh a restore --data-dir node1 --at {before} --nearest"
+    ))
+    .await;
+
+    phase("newer copies are kept, and not uploaded");
+    site.exits(&run("shop", "true"), 4, &["on purpose", "export"])
+        .await;
+    for start_script in ["true", "$BIN worker open files/w"] {
+        site.sh(start_script).await;
+        let refusal = work(&site, "later").await.unwrap_err().to_string();
+        assert!(refusal.contains("on purpose"), "{refusal}");
+    }
+    let copy = |name: &str| format!("rm -rf out; $BIN restore {name} --copy --to out >&2; cd out");
+    for name in ["shop/db", "gone/db"] {
+        assert_eq!(site.sh(&(copy(name) + "; cat f")).await, "good");
+    }
+    site.sh(&(copy("files/w") + "; test -e good -a ! -e bad"))
+        .await;
+    assert_eq!(site.sh(&run("idle", "cat f")).await, "good");
+
+    phase("the operator wants them after all");
+    site.sh("touch /srv/shop/.dos/store/.dos-worker.adopt home/.dos-worker.adopt")
+        .await;
+    assert_eq!(site.sh(&run("shop", "cat f")).await, "bad");
+    work(&site, "later").await.unwrap();
+    site.sh(&(copy("files/w") + "; test -e bad")).await;
     site.cluster.finish().await;
 }
 
