@@ -33,7 +33,7 @@ class Segments(Procedure):
 
         garbage: dict[str, int] = {}
         force_snapshot(self.server, garbage)
-        self.server.call(f"journal rm job/w/{garbage.popitem()[0]}")
+        self.server.call(f"journal rm job/w/{garbage.popitem()[0]} --yes")
         self.server.process.end()
         save_disk()
 
@@ -75,7 +75,7 @@ class Transfer(Procedure):
     def prepare(self) -> None:
         self.leader.call("leader transfer n1")
         while self.journals:
-            self.leader.call(f"journal rm job/w/{self.journals.popitem()[0]}")
+            self.leader.call(f"journal rm job/w/{self.journals.popitem()[0]} --yes")
 
         missed = self.leader.index("last_log") + 1
         for _ in range(30):

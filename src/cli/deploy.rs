@@ -4,7 +4,7 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::Args;
 
-use super::{confirm::confirm, run::line::RunFlags};
+use super::{confirm::confirm, job::expiry, run::line::RunFlags};
 use crate::{
     console::{
         Column, Context, Exit, Failure, arguments::positive_duration, fields, or_dash, table,
@@ -70,8 +70,9 @@ pub(super) struct Deploy {
     /// Show the last deploys and rollbacks
     #[arg(long, conflicts_with_all = ["remove", "rollback", "copy"])]
     history: bool,
-    /// Do not ask before a rollback
-    #[arg(long, requires = "rollback")]
+    /// Do not ask before a rollback, or before deleting files that a program of root has written
+    /// into its application
+    #[arg(long, conflicts_with = "history")]
     yes: bool,
     #[command(flatten)]
     flags: RunFlags,
@@ -157,8 +158,20 @@ impl Deploy {
         if self.history {
             return Box::pin(self.show_history(context, worker)).await;
         }
+        let name = worker.to_string();
+        let consent = async |losses: Vec<String>| {
+            if !self.yes && !self.targets.dry_run {
+                return expiry::ask(context, &losses, &name).await;
+            }
+            for loss in losses {
+                context
+                    .output
+                    .warn(&format!("warning: this deletes {loss}"));
+            }
+            Ok(())
+        };
         let Some(user) = self.user.clone().filter(|_| !self.remove) else {
-            deploy::remove(context, &self.targets, worker).await?;
+            deploy::remove(context, &self.targets, worker, consent).await?;
             return Ok(Exit::Done);
         };
 
@@ -166,7 +179,8 @@ impl Deploy {
             Ok(release) => release,
             Err(it) => return Err(deploy::note_refusal(context, &self.targets, &worker, it).await),
         };
-        if let Some(deployed) = deploy::deploy(context, &self.targets, worker, release).await? {
+        let deployed = deploy::deploy(context, &self.targets, worker, release, consent);
+        if let Some(deployed) = deployed.await? {
             show(context, &deployed)?;
         }
         Ok(Exit::Done)

@@ -47,7 +47,7 @@ pub(super) struct Recover {
     /// Show what would be done, and change nothing; needs only read permission
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
-    /// Do not ask; with -o json nothing is changed without this
+    /// Do not ask; -o json needs this or --dry-run
     #[arg(long)]
     yes: bool,
 }
@@ -137,9 +137,13 @@ impl Recover {
         if changes_nothing || !context.output.is_json() {
             context.output.show(&plan, text)?;
         }
-        if changes_nothing {
+        if self.dry_run {
             context.output.talk("note: nothing was changed");
             return Ok(Exit::Done);
+        }
+        if changes_nothing {
+            return Err(Failure::refused("not confirmed, so nothing was changed")
+                .try_next("the same with --yes, or with --dry-run to see only the plan"));
         }
         if !self.yes {
             let id = &plan.survivor.cluster_id;

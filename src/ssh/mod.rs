@@ -54,7 +54,7 @@ pub(crate) struct Targets {
     ca_dir: Option<PathBuf>,
     /// Check the machines and print the steps, but change nothing
     #[arg(long, requires = "ssh")]
-    dry_run: bool,
+    pub(crate) dry_run: bool,
     /// How long new certificates last [default: 5 years]
     #[arg(long, value_name = "DURATION", requires = "ssh", value_parser = positive_duration)]
     valid_for: Option<std::time::Duration>,

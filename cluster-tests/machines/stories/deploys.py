@@ -55,7 +55,7 @@ def play() -> None:
     n1.sh("dos-cluster exec --dir /srv/shop -- test ! -e old")
     sh(said.split("try: ")[-1].strip() + " --yes")
     assert n1.sh("dos-cluster exec --dir /srv/shop -- cat old") == "kept\n"
-    ask("job set shop --keep-for 1s")
+    ask("job set shop --keep-for 1s --yes")
     wait_until("the bookmarks expire", lambda: not ask("worker bookmark shop/web --list")["bookmarks"])
 
 

@@ -96,7 +96,7 @@ def removed_bookmark(orders: set[str]) -> set[str]:
     added = order(2)
     bookmark = history()[-1]["bookmark"]
     asking = Asking()
-    ask(f"worker bookmark shop/web {bookmark} --rm")
+    ask(f"worker bookmark shop/web {bookmark} --rm --yes")
     asking.confirm()
     assert "was removed" in asking.end(4)
     check(4, orders | added)

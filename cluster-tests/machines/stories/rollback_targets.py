@@ -154,7 +154,7 @@ def stop_deploy_start(orders: set[str]) -> None:
     say("a target whose bookmark is gone is refused before anything stops")
     (target,) = [it for it in history() if it["is_target"] and it["rollback_to"]][-1:]
     following = next(it for it in history() if it["entry"] > target["entry"])
-    ask(f"worker bookmark shop/web {following['bookmark']} --rm")
+    ask(f"worker bookmark shop/web {following['bookmark']} --rm --yes")
     pid = holder().pid(UNIT)
     expect(f"{ROLLBACK} --to {target['entry']}", 4, "was removed")
     assert holder().pid(UNIT) == pid

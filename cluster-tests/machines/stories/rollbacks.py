@@ -89,6 +89,9 @@ def root_writes_into_its_copy(host: Machine) -> None:
         "run warns", lambda: 'notes.db"]. Those files are not replicated' in sh("dos-cluster logs notes/web"), 30
     )
     expect(f"{line} --dry-run -- true", 0, 'notes.db"]', "not replicated")
+    remove = f"dos-cluster deploy --ssh root@{host.name} notes/web --remove"
+    for command in f"{line} -- true", remove:
+        expect(f"{command} </dev/null", 4, 'notes.db"]', "--yes")
 
 
 def expired_certificates(host: Machine) -> None:

@@ -155,7 +155,9 @@ async fn every_command_answers_in_json() {
         assert_eq!(appended["durable"], 10, "{appended}");
     }
     told.done("journal append", &["job/w1/scrap"], b"0").await;
-    let removed = told.done("journal rm", &["job/w1/scrap"], b"").await;
+    let removed = told
+        .done("journal rm", &["job/w1/scrap", "--yes"], b"")
+        .await;
     assert_eq!(removed["journal"], "job/w1/scrap", "{removed}");
     let listed = told.done("journal list", &["job"], b"").await;
     let rows = listed["journals"].as_array().unwrap();

@@ -193,7 +193,10 @@ async fn a_worker_that_cannot_be_restored_starts_anew_by_what_the_operator_is_to
     for journal in [LOG, OPS] {
         let command = format!("`dos-cluster journal rm '{journal}'`");
         assert!(failed.stderr.contains(&command), "{failed:?}");
-        let _ = cluster.cli(&["journal", "rm", journal]).await.done();
+        let _ = cluster
+            .cli(&["journal", "rm", journal, "--yes"])
+            .await
+            .done();
     }
     let anew = LegacyClient::in_dir(cluster.nodes[0].legacy_address(), "worker2").await;
     let anew = anew.append(&format!("{P}.journal"), 0).await;

@@ -88,6 +88,8 @@ async fn two_of_three_machines_are_lost_and_the_third_ones_data_become_a_new_clu
         let refused = refused.exits_with(4, &["nothing was changed", &old_id[..8]]);
         assert!(refused.stdout.contains("NEWEST ENTRY"), "{refused:#?}");
     }
+    let unasked = recover(&dir, &["-o", "json"], "").await;
+    let _ = unasked.exits_with(4, &["nothing was changed", "--yes"]);
     assert_eq!(std::fs::read(dir.join("IDENTITY")).unwrap(), identity);
 
     phase("a survivor that has more is the one to take");

@@ -39,8 +39,19 @@ async fn a_job_keeps_as_many_checkpoints_for_as_long_as_it_was_told() {
     let listed = checkpoints(&cluster, "job/w").await;
     assert_eq!(listed.len(), 11, "ten and the line: {listed:?}");
 
+    phase("a setting that deletes some of them needs consent");
+    let fewer = ["job", "set", "--defaults", "--keep-checkpoints", "8"];
+    let unasked = cluster.cli(&fewer).await;
+    let _ = unasked.exits_with(4, &["2 checkpoints of job job, from 0:5 to 0:6", "--yes"]);
+    let shown = done(&cluster, &["job", "show", "job"]).await;
+    assert_eq!(shown["keep_checkpoints"], 10, "{shown}");
+
     phase("fewer from the next one on");
-    let set = done(&cluster, &["job", "set", "job", "--keep-checkpoints", "2"]).await;
+    let set = done(
+        &cluster,
+        &["job", "set", "job", "--keep-checkpoints", "2", "--yes"],
+    )
+    .await;
     assert_eq!(set["keep_checkpoints"], 2, "{set}");
     commit(&cluster, "job/w", 16..=16).await;
     assert_eq!(
@@ -80,7 +91,11 @@ async fn a_job_keeps_as_many_checkpoints_for_as_long_as_it_was_told() {
     commit(&cluster, "job/w", 17..=17).await;
 
     phase("older ones go by themselves, also when no new one is made; the line stays");
-    done(&cluster, &["job", "set", "job", "--keep-for", "1s"]).await;
+    done(
+        &cluster,
+        &["job", "set", "job", "--keep-for", "1s", "--yes"],
+    )
+    .await;
     eventually("only the line is left", GOES_WITHIN, async || {
         let left = checkpoints(&cluster, "job/w").await;
         check(left == ["0:17"], || format!("{left:?}"))
@@ -99,12 +114,42 @@ async fn a_job_keeps_as_many_checkpoints_for_as_long_as_it_was_told() {
     cluster.finish().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_savepoint_or_a_removed_worker_is_deleted_only_with_consent() {
+    let cluster = TestCluster::start(1).await;
+    let run = async |line: &str| cluster.cli(&Vec::from_iter(line.split(' '))).await;
+    append(&cluster, "job/w/log").await;
+    commit(&cluster, "job/w", 1..=1).await;
+    for name in ["first", "twin"] {
+        let _ = run(&format!("job bookmark job {name}")).await.done();
+    }
+    commit(&cluster, "job/w", 2..=2).await;
+
+    phase("nobody is asked while a savepoint keeps the checkpoint");
+    let _ = run("job set job --keep-checkpoints 0").await.done();
+    let _ = run("job bookmark job --rm twin").await.done();
+    let last = run("job bookmark job --rm first").await;
+    let _ = last.exits_with(4, &["checkpoint 0:1 of job job", "--yes"]);
+    let _ = run("job bookmark job --rm first --yes").await.done();
+
+    phase("the defaults may keep less than the job does");
+    let _ = run("job set --defaults --keep-for 0s").await.done();
+    let _ = run("job rm job --yes").await.done();
+    let reset = run("job set job --use-defaults").await;
+    let _ = reset.exits_with(4, &["all data of the removed worker job/w", "--yes"]);
+    cluster.finish().await;
+}
+
 /// Waits until the leader has looked for what has expired: that drops a checkpoint too many of a new job.
 async fn await_expiry(cluster: &TestCluster, job: &str) {
     let worker = format!("{job}/w");
     append(cluster, &format!("{worker}/log")).await;
     commit(cluster, &worker, 1..=2).await;
-    done(cluster, &["job", "set", job, "--keep-checkpoints", "0"]).await;
+    done(
+        cluster,
+        &["job", "set", job, "--keep-checkpoints", "0", "--yes"],
+    )
+    .await;
     eventually("it has looked", GOES_WITHIN, async || {
         let left = checkpoints(cluster, &worker).await;
         check(left.len() == 1, || format!("{left:?}"))
@@ -182,7 +227,7 @@ async fn a_job_is_restored_without_its_retired_workers_and_as_a_whole_after_its_
     assert_eq!(line["line"], "0:2", "{line}");
 
     phase("a removed journal takes checkpoints along, and they are named");
-    let removed = done(&cluster, &["journal", "rm", "job/a/log"]).await;
+    let removed = done(&cluster, &["journal", "rm", "job/a/log", "--yes"]).await;
     assert_eq!(removed["checkpoints"], serde_json::json!(["0:1", "0:2"]));
     cluster.finish().await;
 }
@@ -243,7 +288,11 @@ async fn a_worker_that_is_removed_no_longer_holds_the_line_back_and_can_return()
     assert!(opened["epoch"].as_u64().unwrap() > 3, "{opened}");
 
     phase("a retired worker goes when the job's time is over, and a job as a whole");
-    done(&cluster, &["job", "set", "job", "--keep-for", "1s"]).await;
+    done(
+        &cluster,
+        &["job", "set", "job", "--keep-for", "1s", "--yes"],
+    )
+    .await;
     done(&cluster, &["worker", "rm", "job/b", "--yes"]).await;
     eventually("its record goes", GOES_WITHIN, async || {
         let listed = done(&cluster, &["worker", "list", "job"]).await;

@@ -127,8 +127,13 @@ async fn a_rotation_with_prune_keeps_the_recovery_line_and_one_with_rm_warns() {
     assert_eq!(std::fs::read(to.join("w1/new")).unwrap(), b"two");
     assert!(!to.join("w1/old").exists());
 
-    phase("rm is not refused");
-    let said = dos(&cluster, "journal rm job/w2/old").await.done().stderr;
+    phase("rm needs consent, and then is not refused");
+    let unasked = dos(&cluster, "journal rm job/w2/old").await;
+    let _ = unasked.exits_with(4, &["nothing was changed", "--yes"]);
+    let said = dos(&cluster, "journal rm job/w2/old --yes")
+        .await
+        .done()
+        .stderr;
     assert!(
         said.contains("warning: job job loses its recovery line, checkpoint 0:2"),
         "{said}"

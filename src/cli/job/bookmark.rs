@@ -3,6 +3,7 @@
 use clap::Args;
 use serde::Serialize;
 
+use super::expiry;
 use crate::{
     cli::when,
     client::history::exact_time,
@@ -22,6 +23,7 @@ Examples:
 
 Workers of `run` each get a bookmark of this name, all at the same moment. For workers with
 checkpoints it keeps the recovery line, which takes about the space of their files.
+--rm asks first if the job's retention does not keep the state without the savepoint.
 Exit code 4 if the name is taken, or the job has both kinds of workers, or no recovery line.")]
 pub(super) struct Bookmark {
     /// The job
@@ -35,6 +37,9 @@ pub(super) struct Bookmark {
     /// Remove the savepoint
     #[arg(long)]
     rm: bool,
+    /// Do not ask before removing a state that only this savepoint keeps
+    #[arg(long, short, requires = "rm")]
+    yes: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -74,7 +79,13 @@ impl Bookmark {
     pub(super) async fn run(self, context: &Context) -> Result<Exit, Failure> {
         let (client, job) = (context.client()?, &self.job);
         let (done, savepoint) = match &self.name {
-            Some(name) if self.rm => ("removed", client.remove_savepoint(job, name).await?),
+            Some(name) if self.rm => {
+                if !self.yes {
+                    let losses = expiry::losses_without_savepoint(&client, job, name).await?;
+                    expiry::ask(context, &losses, name).await?;
+                }
+                ("removed", client.remove_savepoint(job, name).await?)
+            }
             Some(name) if name.starts_with(UNDO) => {
                 let message = format!(
                     "names that begin with {UNDO} are reserved for rewinds; choose another"

@@ -1,6 +1,7 @@
 //! `dos-cluster job`: lists and removes jobs, and changes their settings.
 
 mod bookmark;
+pub(super) mod expiry;
 mod rewind;
 pub(super) mod rollback;
 mod set;

@@ -4,11 +4,16 @@ use clap::{ArgGroup, Args};
 use indicatif::HumanBytes;
 use serde_json::{Value, json};
 
-use super::{archived, bound_in_words, how_long};
+use super::{
+    archived, bound_in_words,
+    expiry::{self, Keeps},
+    how_long,
+};
 use crate::{
     client::{Client, Floor},
     console::{Context, Exit, Failure, arguments, counted},
-    domain::{JobName, Retention, job::space::UNLIMITED},
+    domain::{JobName, Rejected, Retention, job::space::UNLIMITED},
+    pb,
 };
 
 /// Set a job's retention and its size limit
@@ -28,7 +33,10 @@ it exceeds --keep-checkpoints or --keep-for. The recovery line and newer checkpo
 kept. The bytes of a worker that `worker rm` has retired stay as long as --keep-for says.
 
 A job near --max-bytes loses old history. At the limit its writes wait, as in a full cluster. The
-limit can be set before the job exists, and stays when the job is removed.")]
+limit can be set before the job exists, and stays when the job is removed.
+
+If the new settings delete checkpoints, history or a removed worker that the job has now, the
+command names them and asks first. Exit code 4 if that is not confirmed.")]
 pub(super) struct Set {
     /// The job
     #[arg(required_unless_present = "defaults")]
@@ -39,6 +47,9 @@ pub(super) struct Set {
     /// Drop the job's own retention: the defaults apply again
     #[arg(long, conflicts_with_all = ["defaults", "keep_checkpoints", "keep_for", "keep_bytes"])]
     use_defaults: bool,
+    /// Do not ask before deleting what the new settings no longer keep
+    #[arg(long, short)]
+    yes: bool,
     /// Maximum number of checkpoints before the recovery line that each worker keeps
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(..=i64::from(Retention::ALL.checkpoints)))]
     keep_checkpoints: Option<u32>,
@@ -112,6 +123,10 @@ impl Set {
         let (client, job) = (context.client()?, self.job.as_ref());
         let mut set = json!({ "job": job.map(JobName::as_str) });
         let mut lines = Vec::new();
+        if !self.yes {
+            let word = job.map_or("defaults", JobName::as_str);
+            expiry::ask(context, &self.losses(&client).await?, word).await?;
+        }
 
         // First, because a cluster that is not upgraded yet refuses it.
         if let Some(Bytes(bytes)) = self.max_bytes {
@@ -136,6 +151,47 @@ impl Set {
         }
         context.output.show(&set, |_| lines.join("\n"))?;
         Ok(Exit::Done)
+    }
+
+    /// What the jobs have now, and lose with these settings.
+    async fn losses(&self, client: &Client) -> Result<Vec<String>, Failure> {
+        let listed = client.list_jobs(self.job.as_ref(), Floor::Linearizable);
+        let listed = match listed.await {
+            // A limit can be set before the job exists.
+            Err(error) if matches!(error.rejected(), Some(Rejected::UnknownJob { .. })) => {
+                return Ok(Vec::new());
+            }
+            listed => listed?,
+        };
+        let mut losses = Vec::new();
+        for job in &listed.jobs {
+            let mut new = self.applied_to(job);
+            if self.use_defaults {
+                // Without values this changes nothing, and returns the defaults.
+                new.retention = client.set_retention(None, None, None).await?;
+                new.keep_bytes = listed.default_keep_bytes;
+            }
+            losses.extend(expiry::losses_by_settings(client, job, new).await?);
+        }
+        Ok(losses)
+    }
+
+    /// A job's settings with the given values.
+    fn applied_to(&self, job: &pb::JobStat) -> Keeps {
+        let mut new = Keeps::of(job);
+        if !self.defaults || !job.own_retention {
+            let Retention {
+                checkpoints,
+                time_ms,
+            } = new.retention;
+            new.retention = Retention {
+                checkpoints: self.keep_checkpoints.unwrap_or(checkpoints),
+                time_ms: self.keep_for.unwrap_or(time_ms),
+            };
+            new.keep_bytes = self.keep_bytes.map_or(new.keep_bytes, |it| it.0);
+        }
+        new.max_bytes = self.max_bytes.map_or(new.max_bytes, |it| it.0);
+        new
     }
 
     /// Adds the retention that applies now to `set`, and returns it in words.

@@ -61,7 +61,7 @@ Examples:
     /// Remove a journal with its bytes, and the checkpoints that cover them
     ///
     /// Fences whoever is appending to it. Cannot be undone. Lists the affected checkpoints, and
-    /// asks for confirmation on a terminal.
+    /// asks for confirmation. A script needs --yes.
     #[command(after_help = "Example:\n  dos-cluster journal rm wordcount/w1/w1.journal")]
     Rm {
         /// The journal

@@ -1,7 +1,6 @@
 //! `journal rm` and `journal prune`: remove a journal, with the checkpoints that cover it.
 
-use std::io::IsTerminal;
-
+use indicatif::HumanBytes;
 use serde::Serialize;
 
 use super::is_unknown;
@@ -49,12 +48,12 @@ pub(super) async fn rm(
                 owner.job
             ));
         }
-
-        // Scripts have never been asked.
-        if !yes && std::io::stdin().is_terminal() {
-            let question = format!("Remove {journal}");
-            confirm(context, &question, &[&journal.to_string()]).await?;
-        }
+    }
+    if !yes {
+        let stat = client.stat(journal, Floor::Linearizable).await?.stat;
+        let size = HumanBytes(stat.unwrap_or_default().tail);
+        let question = format!("Remove {journal}, which has {size}, for good");
+        confirm(context, &question, &[&journal.to_string()]).await?;
     }
 
     client.delete_journal(journal).await?;

@@ -5,7 +5,7 @@ use indicatif::HumanBytes;
 use serde::Serialize;
 
 use crate::{
-    cli::when,
+    cli::{job::expiry, when},
     client::history::{When, exact_time},
     console::{Column, Context, Exit, Failure, fields, or_dash, table},
     domain::{WorkerRef, history::UNDO},
@@ -22,7 +22,8 @@ Examples:
   dos-cluster worker bookmark shop/db --rm before-migration
 
 A bookmark has exactly what is durable now, and every --at takes its name. On each server, it
-takes about as much space as the data that changes after it.
+takes about as much space as the data that changes after it. --rm asks first if the bookmark is
+older than the worker's exact history, because its state is then gone for good.
 
 Exit code 4 if the name is taken, the worker has 64 bookmarks, or the cluster is full.")]
 pub(super) struct Bookmark {
@@ -38,6 +39,9 @@ pub(super) struct Bookmark {
     /// Remove the bookmark
     #[arg(long)]
     rm: bool,
+    /// Do not ask before removing a state that only this bookmark keeps
+    #[arg(long, short, requires = "rm")]
+    yes: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -77,7 +81,13 @@ impl Bookmark {
     pub(super) async fn run(self, context: &Context) -> Result<Exit, Failure> {
         let (client, worker) = (context.client()?, &self.worker);
         let (done, bookmark) = match &self.name {
-            Some(name) if self.rm => ("removed", client.remove_bookmark(worker, name).await?),
+            Some(name) if self.rm => {
+                if !self.yes {
+                    let loss = expiry::loss_without_bookmark(&client, worker, name).await?;
+                    expiry::ask(context, loss.as_slice(), name).await?;
+                }
+                ("removed", client.remove_bookmark(worker, name).await?)
+            }
             Some(name) if name.starts_with(UNDO) => {
                 return Err(Failure::usage(format!(
                     "names that begin with {UNDO} are reserved for rewinds; choose another"

@@ -177,10 +177,7 @@ impl Host {
     }
 
     /// Some of the files that a program of root has written into the copy of its application.
-    pub(super) async fn written_into_app(
-        &self,
-        service: &Service,
-    ) -> Result<Option<String>, Failure> {
+    async fn written_into_app(&self, service: &Service) -> Result<Option<String>, Failure> {
         let Some(app) = self
             .unit
             .as_deref()
@@ -467,4 +464,22 @@ impl Host {
 fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
     one.port() == other.port()
         && (one.ip() == other.ip() || one.ip().is_unspecified() || other.ip().is_unspecified())
+}
+
+/// Says which files the program has written into its application, where only one host has them.
+pub(super) async fn unreplicated_files(
+    hosts: &[Host],
+    service: &Service,
+) -> Result<Vec<String>, Failure> {
+    let mut found = Vec::new();
+    for host in hosts {
+        if let Some(files) = host.written_into_app(service).await? {
+            found.push(format!(
+                "{files} on {}, which the program has written, and which are not replicated; \
+                 to keep them, move them into its --dir",
+                host.machine.name
+            ));
+        }
+    }
+    Ok(found)
 }

@@ -134,12 +134,13 @@ impl Before {
     }
 }
 
-/// Returns `None` after a dry run, which has printed its steps.
+/// Returns `None` after a dry run, which has printed its steps. `consent` is asked for the files that the deploy deletes.
 pub(crate) async fn deploy(
     context: &Context,
     targets: &Targets,
     worker: WorkerRef,
     mut release: Release,
+    consent: impl AsyncFnOnce(Vec<String>) -> Result<(), Failure>,
 ) -> Result<Option<Deployed>, Failure> {
     let (site, client) = announce(context, targets, &worker).await?;
     let service = Service::of(worker);
@@ -182,9 +183,10 @@ pub(crate) async fn deploy(
         }
     })?;
     let Release { line, user, .. } = &deployment.release;
-    for warning in deployment.warnings(&hosts).await? {
+    for warning in deployment.warnings() {
         context.output.warn(&format!("warning: {warning}"));
     }
+    consent(host::unreplicated_files(&hosts, &deployment.service).await?).await?;
     if targets.dry_run {
         return deployment
             .plan(&hosts, &before)
@@ -268,7 +270,7 @@ impl Deployment<'_> {
         Ok(account.home)
     }
 
-    async fn warnings(&self, hosts: &[Host]) -> Result<Vec<String>, Failure> {
+    fn warnings(&self) -> Vec<String> {
         let Release {
             line,
             application,
@@ -282,15 +284,7 @@ impl Deployment<'_> {
                 .iter()
                 .flat_map(|it| it.warnings(line.dir.as_ref())),
         );
-        for host in hosts {
-            if let Some(files) = host.written_into_app(&self.service).await? {
-                warnings.push(format!(
-                    "on {}, the program has written {files}. Those files are not replicated, and deploys delete them; move its data into {}",
-                    host.machine.name, line.dir
-                ));
-            }
-        }
-        Ok(warnings)
+        warnings
     }
 
     /// Checks a program that comes with the application. A link may lead to one that only the hosts have.

@@ -1,6 +1,6 @@
 //! Takes a worker's units away.
 
-use super::{Service, survey};
+use super::{Service, host::unreplicated_files, survey};
 use crate::{
     console::{Context, Failure},
     domain::WorkerRef,
@@ -15,12 +15,14 @@ pub(crate) async fn remove(
     context: &Context,
     targets: &Targets,
     worker: WorkerRef,
+    consent: impl AsyncFnOnce(Vec<String>) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let site = Site::of(context, targets)?;
     let client = site.cluster(context)?.client()?;
     let service = Service::of(worker);
     let (mut hosts, problems) = survey(context, targets, &site, &service).await?;
     problems.refuse()?;
+    consent(unreplicated_files(&hosts, &service).await?).await?;
     hosts.sort_by_key(|it| it.state.status == Condition::Running.as_str());
     if targets.dry_run {
         let mut plan = Plan::default();

@@ -468,7 +468,7 @@ async fn a_corrupt_table_that_fails_a_write_is_repaired_without_an_operator() {
     cluster.ready().await;
 
     phase("a removal meets it, and the node gets everything from the others");
-    let removal = ["journal", "rm", "old/w/log"];
+    let removal = ["journal", "rm", "old/w/log", "--yes"];
     let _ = cluster.cli(&removal).await.done();
     cluster.nodes[victim]
         .logs(&["this node has everything again"], SETTLE_WITHIN)

@@ -167,7 +167,7 @@ async fn while_a_majority_of_the_disks_is_full_no_new_data_is_taken_and_making_r
         .await
         .done();
     let _ = cluster
-        .cli(&["job", "set", "bids", "--keep-checkpoints", "1"])
+        .cli(&["job", "set", "bids", "--keep-checkpoints", "1", "--yes"])
         .await
         .done();
 
@@ -385,7 +385,7 @@ async fn disks_that_are_full_to_the_last_byte_leave_a_cluster_that_can_make_room
         .await
         .done();
     let _ = cluster
-        .cli(&["job", "set", "big", "--keep-checkpoints", "1"])
+        .cli(&["job", "set", "big", "--keep-checkpoints", "1", "--yes"])
         .await
         .done();
 

@@ -101,6 +101,7 @@ impl Site {
             "--defaults",
             "--keep-checkpoints",
             &count.to_string(),
+            "--yes",
         ])
         .await;
     }

@@ -253,7 +253,7 @@ async fn a_failing_bucket_costs_a_gap_and_prune_keeps_what_is_needed() {
     let lost = write(&host, "lost").await;
     let position = super::site::store(&cluster).await.tail;
     host.sh(&format!(
-        "$BIN job set shop --keep-for 1s; printf later >/srv/shop/f; {}",
+        "$BIN job set shop --keep-for 1s --yes; printf later >/srv/shop/f; {}",
         noise("big", 1, 4)
     ))
     .await;

@@ -53,7 +53,7 @@ async fn the_archive_gets_what_has_changed(uploads_mib: u64) {
     }
 
     phase("only the last base keeps those objects");
-    host.sh("for it in $($BIN worker bookmark shop/db --list -o json | jq -r '.bookmarks[].name'); do $BIN worker bookmark shop/db $it --rm; done").await;
+    host.sh("for it in $($BIN worker bookmark shop/db --list -o json | jq -r '.bookmarks[].name'); do $BIN worker bookmark shop/db $it --rm --yes; done").await;
     caught_up(&cluster).await;
     assert_eq!(
         number(&host, &format!("{PRUNE} >&2; ls archive/*/*/bases | wc -l")).await,
@@ -106,7 +106,7 @@ async fn a_prune_beside_the_upload_of_a_base_takes_nothing_that_it_lists() {
         });
         host.sh(
             "undo=$($BIN worker rewind shop/db --at good --yes -o json | jq -r .undo)
-            for it in good ${undo##* }; do $BIN worker bookmark shop/db $it --rm; done",
+            for it in good ${undo##* }; do $BIN worker bookmark shop/db $it --rm --yes; done",
         )
         .await;
         s3.sees(1, "notes/lists").await;

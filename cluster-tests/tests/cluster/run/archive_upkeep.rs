@@ -55,7 +55,7 @@ async fn times_that_expire_during_an_outage_are_a_gap() {
     let run = host.hold("", "", "").await;
     write(&host, "friday").await;
     caught_up(&cluster).await;
-    host.sh("mv archive away; $BIN job set shop --keep-for 1s")
+    host.sh("mv archive away; $BIN job set shop --keep-for 1s --yes")
         .await;
     let saturday = write(&host, "saturday").await;
     write(&host, "sunday").await;

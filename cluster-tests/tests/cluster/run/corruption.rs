@@ -236,7 +236,7 @@ async fn what_a_corrupt_archive_restores_before_a_prune_it_restores_afterwards()
         .await;
         caught_up(&cluster).await;
         host.sh("$BIN worker bookmark shop/db b; undo=$($BIN worker rewind shop/db --at b --yes -o json | jq -r .undo)
-            for it in b ${undo##* }; do $BIN worker bookmark shop/db $it --rm; done").await;
+            for it in b ${undo##* }; do $BIN worker bookmark shop/db $it --rm --yes; done").await;
         caught_up(&cluster).await;
     }
     change(&host, "echo last >> orders").await;
@@ -320,7 +320,7 @@ async fn a_prune_reads_new_objects_once_and_a_restore_beside_it_reports_no_damag
     next_second().await;
     host.sh(
         "for it in $($BIN worker bookmark shop/db --list -o json | jq -r '.bookmarks[].name'); do
-        $BIN worker bookmark shop/db $it --rm; done",
+        $BIN worker bookmark shop/db $it --rm --yes; done",
     )
     .await;
     caught_up(&cluster).await;

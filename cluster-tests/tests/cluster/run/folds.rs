@@ -60,7 +60,7 @@ async fn removed_files_are_freed_without_a_host_and_in_spite_of_a_checkpoint() {
     is_folded(&cluster, 0).await;
 
     phase("a removal does not shorten the reach, and a restore reads none of the old history");
-    a.sh("$BIN job set shop --keep-bytes 1MiB").await;
+    a.sh("$BIN job set shop --keep-bytes 1MiB --yes").await;
     let restore = "$BIN restore --job shop --worker db --to /srv/new -o json | jq '[.journals[].members[]] | add'";
     let fetched: u64 = a.sh(restore).await.trim().parse().unwrap();
     assert!(fetched < 2 * MIB, "{fetched}");
@@ -69,7 +69,7 @@ async fn removed_files_are_freed_without_a_host_and_in_spite_of_a_checkpoint() {
     assert!(shown(&cluster).await["history"]["shortened_by"].is_null());
 
     phase("its age does");
-    a.sh("$BIN job set shop --keep-for 1s").await;
+    a.sh("$BIN job set shop --keep-for 1s --yes").await;
     keeps_at_most(&cluster, MIB).await;
     assert_eq!(a.sh(&format!("{COPY}; cat /srv/copy/*")).await, "kept\n");
     cluster.finish().await;
@@ -91,7 +91,7 @@ async fn a_small_idle_volume_shows_its_removed_data_and_drops_it_when_it_expires
     a.sh(&format!("{earlier}; test -s /srv/copy/export")).await;
 
     phase("the history expires");
-    a.sh("$BIN job set shop --keep-for 1s").await;
+    a.sh("$BIN job set shop --keep-for 1s --yes").await;
     keeps_at_most(&cluster, MIB / 16).await;
     a.fails(&earlier, 4, &["not kept"]).await;
     assert_eq!(a.sh("$RUN -- cat /srv/shop/db").await, "kept\n");
@@ -103,7 +103,7 @@ async fn a_writer_that_never_pauses_is_folded_beside_a_standby_and_keeps_to_the_
     let Some((cluster, a, b)) = two_hosts().await else {
         return;
     };
-    a.sh("$BIN job set --defaults --keep-bytes 100MiB; head -c 8M /dev/urandom > piece")
+    a.sh("$BIN job set --defaults --keep-bytes 100MiB --yes; head -c 8M /dev/urandom > piece")
         .await;
     let mut holder = a.hold("--lease 20s", "", "").await;
     let mut standby = b.start("$RUN --standby --lease 20s -- md5sum /srv/shop/db");
@@ -130,7 +130,7 @@ async fn a_writer_that_never_pauses_is_folded_beside_a_standby_and_keeps_to_the_
         standby.said()
     );
     keeps_at_most(&cluster, (100 + 64) * MIB).await;
-    a.sh("$BIN job set --defaults --keep-bytes 1B").await;
+    a.sh("$BIN job set --defaults --keep-bytes 1B --yes").await;
     shows(&cluster, "no whole state fits", |it| {
         it["history"]["shortened_by"] == "keep_bytes"
     })

@@ -113,7 +113,7 @@ impl Play {
                 self.write().await;
                 self.write().await;
                 let reach = shown(&self.cluster).await["history"]["reach_unix_ms"].clone();
-                self.host.sh("$BIN job set shop --keep-for 1ms").await;
+                self.host.sh("$BIN job set shop --keep-for 1ms --yes").await;
                 // A new leader drops the expired times at once.
                 self.boot(|_| {}).await;
                 shows(&self.cluster, "the times expire", |it| {

@@ -183,7 +183,7 @@ async fn thinned_history_gives_earlier_copies_and_only_exact_rewinds() {
         .await;
     let three = next_second().await;
     a.sh(&format!(
-        "$BIN job set shop --keep-bytes 20MiB; {}",
+        "$BIN job set shop --keep-bytes 20MiB --yes; {}",
         noise("table", 4, 18)
     ))
     .await;
@@ -221,11 +221,11 @@ async fn thinned_history_gives_earlier_copies_and_only_exact_rewinds() {
     );
 
     phase("without any space for states, the reach is short, but the bookmark stays");
-    a.sh("$BIN job set shop --keep-bytes 1B").await;
+    a.sh("$BIN job set shop --keep-bytes 1B --yes").await;
     finds(&cluster, "history_short", true).await;
     drop(holder);
     let back = "$BIN backup create backup >&2; $BIN backup restore backup --job shop --worker db --at safe --to saved >&2; cat saved/*
-        $BIN worker rewind shop/db --yes --at safe >&2; $RUN -- cat /srv/shop/orders; $BIN worker bookmark shop/db --rm safe >&2";
+        $BIN worker rewind shop/db --yes --at safe >&2; $RUN -- cat /srv/shop/orders; $BIN worker bookmark shop/db --rm safe --yes >&2";
     assert_eq!(a.sh(back).await, "two\ntwo\n");
     shows(&cluster, "its state is gone", |it| {
         it["history"]["states"][0].is_null()

@@ -129,7 +129,7 @@ async fn a_savepoint_costs_its_state_and_is_restored_after_compactions() {
     let mut cluster = start(ClusterOptions::new(1), None).await;
     let host = Host::new(&cluster, 1);
     let it = Counter::resume(&cluster, "first").await;
-    host.sh("$BIN job set j --keep-checkpoints 1").await;
+    host.sh("$BIN job set j --keep-checkpoints 1 --yes").await;
 
     phase("one compaction passes three savepoints, and the next one a fourth");
     for (checkpoints, name) in [(1, "start"), (20, "early"), (20, "unwanted")] {
@@ -140,7 +140,7 @@ async fn a_savepoint_costs_its_state_and_is_restored_after_compactions() {
     it.save(3, "late", &host).await;
     it.compact().await;
     it.keeps_states(4).await;
-    host.sh("$BIN job bookmark j --rm unwanted").await;
+    host.sh("$BIN job bookmark j --rm unwanted --yes").await;
     it.keeps_states(3).await;
 
     phase("a restarted server, a full backup and the archive have them");
@@ -170,7 +170,8 @@ async fn a_savepoint_costs_its_state_and_is_restored_after_compactions() {
     restore_cluster(&mut cluster, &host).await;
     for name in ["late", "early", "start"] {
         restores(&host, "$BIN restore --job j --all", name).await;
-        host.sh(&format!("$BIN job bookmark j --rm {name}")).await;
+        host.sh(&format!("$BIN job bookmark j --rm {name} --yes"))
+            .await;
     }
     let it = Counter::resume(&cluster, "second").await;
     it.compact().await;

@@ -82,12 +82,16 @@ async fn costs_follow_the_changes(uploads_mib: u64) {
     assert!(written <= 29 * 27 / 10, "{written} MiB were written");
 
     phase("the records expire, and the bookmarks keep only what differs");
-    host.sh("$BIN job set shop --keep-for 1s").await;
+    let shorter = cluster.cli(&["job", "set", "shop", "--keep-for", "1ms"]);
+    let _ = shorter.await.exits_with(4, &["history of worker shop/db"]);
+    host.sh("$BIN job set shop --keep-for 1s --yes").await;
     shows(&cluster, "little old history", |it| {
         it["history"]["old_bytes"].as_u64() <= Some(12 * MIB)
     })
     .await;
     shrinks_to(node, imported + 24).await;
+    let last = cluster.cli(&["worker", "bookmark", "shop/db", "--rm", "b0"]);
+    let _ = last.await.exits_with(4, &["only bookmark b0 keeps"]);
     assert_eq!(copied(&host, "--at b0").await, sums[0]);
     let one = "$BIN restore shop/db --copy --at b0 --path db --to /srv/one -o json | jq '.journals[0].records'; cmp /srv/one/* /srv/copy/db";
     assert_eq!(host.sh(one).await, "0\n", "no journal is replayed");
@@ -101,10 +105,10 @@ async fn costs_follow_the_changes(uploads_mib: u64) {
     assert_eq!(change(&host, "true").await, sums[3]);
 
     phase("half of the uploads are removed, and the cluster is idle");
-    host.sh("for n in 0 1 2 3 4; do $BIN worker bookmark shop/db b$n --rm; done")
+    host.sh("for n in 0 1 2 3 4; do $BIN worker bookmark shop/db b$n --rm --yes; done")
         .await;
     let sum = change(&host, "rm upload*[02468]").await;
-    host.sh("$BIN job set shop --keep-for 1s").await;
+    host.sh("$BIN job set shop --keep-for 1s --yes").await;
     shrinks_to(node, imported - uploads_mib / 4).await;
     assert_eq!(copied(&host, "").await, sum);
     cluster.finish().await;
@@ -139,7 +143,8 @@ async fn a_server_without_room_for_a_second_copy_rehearses_is_backed_up_and_is_r
     let mut cluster = on_disks(options, [Some(330 * MIB); 3]).await;
     allow_full_disks(&mut cluster);
     let host = Host::new(&cluster, 1);
-    host.sh("$BIN job set --defaults --keep-bytes 4MiB").await;
+    host.sh("$BIN job set --defaults --keep-bytes 4MiB --yes")
+        .await;
     let sum = change(&host, &uploads(160)).await;
 
     phase("a rehearsal");
@@ -231,7 +236,7 @@ async fn a_damaged_piece_is_refilled_and_a_damaged_index_is_made_again() {
         cluster.allow(words);
     }
     let host = Host::new(&cluster, 1);
-    host.sh("$BIN job set --defaults --keep-for 1s").await;
+    host.sh("$BIN job set --defaults --keep-for 1s --yes").await;
     let cold = "head -c 3M /dev/urandom | split -b 2K -a 3; (seq 300000; echo needle; seq 300000) | dd of=cold bs=1M iflag=fullblock status=none";
     let sum = change(
         &host,

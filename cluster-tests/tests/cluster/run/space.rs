@@ -264,13 +264,13 @@ async fn on_a_short_disk_folds_copy_nothing_that_a_bookmark_or_an_undo_keeps() {
 
     phase("an undo takes the bookmark's place");
     a.sh(
-        "$BIN worker rewind shop/db --at release --yes; $BIN worker bookmark shop/db release --rm",
+        "$BIN worker rewind shop/db --at release --yes; $BIN worker bookmark shop/db release --rm --yes",
     )
     .await;
     folds_only_the_scratch_file().await;
 
     phase("without the undo, the waste is freed");
-    a.sh("$BIN job set shop --keep-for 1s").await;
+    a.sh("$BIN job set shop --keep-for 1s --yes").await;
     let mut run = a.hold("", "", "").await;
     eventually("the table is folded", WITHIN, async || {
         a.sh("date >> /srv/shop/log; sync /srv/shop/log").await;
@@ -310,8 +310,10 @@ async fn a_servers_disk_keeps_to_the_formula() {
     let files = setting("DOS_TEST_FILES_MIB", 32);
     let keep = setting("DOS_TEST_KEEP_MIB", 64);
     let small = setting("DOS_TEST_SMALL_FILES", 1000);
-    a.sh(&format!("$BIN job set --defaults --keep-bytes {keep}MiB"))
-        .await;
+    a.sh(&format!(
+        "$BIN job set --defaults --keep-bytes {keep}MiB --yes"
+    ))
+    .await;
     let mut writer = a.start(&format!("$RUN --lease 30s -- {OVERWRITER} {files} {small}"));
     writer.says("writing").await;
     let (began, mut peak, mut dropped_at) = (Instant::now(), 0, None);

@@ -104,7 +104,7 @@ async fn the_archive_follows_truncations_compactions_and_removals_and_heals() {
         return;
     };
     cluster.allow("so its bytes are uploaded again");
-    sh(&host, "make 1 a b; $BIN job bookmark j saved; $BIN job set j --keep-checkpoints 0; make 2 a b; make 333 a
+    sh(&host, "make 1 a b; $BIN job bookmark j saved; $BIN job set j --keep-checkpoints 0 --yes; make 2 a b; make 333 a
         head -c 5M /dev/urandom | $BIN journal append other/w/large; echo kept | $BIN journal append other/w/small
         $BIN worker open gone/w; $BIN worker open scratch/w; $BIN job set scratch --archive run-only").await;
     let (client, name) = (cluster.client(), "files/w".parse().unwrap());
@@ -120,7 +120,7 @@ async fn the_archive_follows_truncations_compactions_and_removals_and_heals() {
     phase("other bytes replace the archived ones");
     sh(
         &host,
-        "all; make 1:3 a b; $BIN journal rm other/w/large; $BIN job rm gone --now --yes",
+        "all; make 1:3 a b; $BIN journal rm other/w/large --yes; $BIN job rm gone --now --yes",
     )
     .await;
     let mut soon = FoldOptions::default();
