@@ -33,7 +33,7 @@ def check_line(world: World, job: Job) -> None:
 
 
 def make_checkpoint(world: World, job: Job, worker: str, epoch: int, id: Id) -> Result:
-    """Appends a batch that no other checkpoint has, and commits it."""
+    """Appends a batch that no other checkpoint has, and tries to commit it."""
     product, name = world.product, f"{job.name}/{worker}"
     batch, began = product.new_name(f"{id.number}") + " ", now_ms()
     product.run(f"journal append {name}/state --epoch {epoch}", batch).succeeds_quietly()
@@ -41,10 +41,11 @@ def make_checkpoint(world: World, job: Job, worker: str, epoch: int, id: Id) -> 
     world.record(began)
 
     began = now_ms()
-    result = product.run(f"checkpoint commit {name} {id} --epoch {epoch}").succeeds()
-    job.commit(worker, id)
-    world.ids[job.name].append(id)
-    world.record(began)
+    result = product.run(f"checkpoint commit {name} {id} --epoch {epoch}")
+    if result.code == 0:
+        job.commit(worker, id)
+        world.ids[job.name].append(id)
+        world.record(began)
     return result
 
 
@@ -72,6 +73,23 @@ def partial_checkpoint(world: World) -> None:
     check_line(world, job)
 
 
+def reuse_id(world: World) -> None:
+    """A worker counts on from the line, without the new rollback epoch."""
+    job = world.pick_job(lambda it: it.is_running and it.discarded)
+    worker, id = world.pick(sorted(job.roster)), world.pick(job.discarded)
+    provided(worker in job.complete[job.line] if job.line else False)
+    make_checkpoint(world, job, worker, job.epochs[worker], id).is_refused("a rollback has discarded that id")
+    check_line(world, job)
+
+
+def join_with_old_id(world: World) -> None:
+    """A worker that has joined late begins to count from 1."""
+    job = world.pick_job(lambda it: it.is_running and it.line and it.line > Id(0, 1))
+    worker = world.pick(sorted(it for it in job.roster if not job.journals[it]))
+    make_checkpoint(world, job, worker, job.epochs[worker], Id(0, 1)).is_refused(f"the line is {job.line}")
+    check_line(world, job)
+
+
 def await_checkpoint(world: World) -> None:
     """Asks for any checkpoint that was ever made, also in a cluster that is lost."""
     job = world.pick_job(lambda it: world.ids[it.name] and not it.is_removed)
@@ -96,7 +114,7 @@ def note_rollback(world: World, job: Job, target: Id, result: Result, began_ms: 
     """Checks the result of a command that has rolled the job back, and applies it to the model."""
     changes_roster = job.is_removed or job.roster != job.complete[target].keys()
     if target != job.line:
-        require_discard_warning(result, job.line)
+        require("--yes" in result.line, f"`{result.line}` discards the confirmed checkpoint {job.line} unasked")
     elif not changes_roster and job.is_running:
         result.succeeds_quietly()
 
@@ -108,11 +126,6 @@ def note_rollback(world: World, job: Job, target: Id, result: Result, began_ms: 
         world.note_rollback_epoch(job, epoch)
     job.roll_back(target, epoch)
     world.record(began_ms)
-
-
-def require_discard_warning(result: Result, newest: Id | None) -> None:
-    is_named = any(re.search(rf"\b{newest}\b", it) for it in result.warnings)
-    require(is_named, f"`{result.line}` discards the confirmed checkpoint {newest}, and no warning names it")
 
 
 def roll_back(world: World, job: Job, target: Id, command: str) -> Result:
@@ -219,14 +232,20 @@ def rollback_only(world: World) -> None:
 
 def go_back(world: World, job: Job, target: Id, at: str) -> None:
     """Returns the job to a checkpoint or a savepoint, in one of the three ways."""
-    way = world.random.choice(["job rollback {} --at {}", "job rewind {} --yes --at {}", "restore"])
+    way = world.random.choice(["job rollback {} --at {}", "job rewind {} --at {}", "restore"])
+    unasked = way.replace("restore", "restore --job {} --all --to refused --at {}").format(job.name, at)
     if newer := job.savepoints_after(target):
-        command = way.replace("restore", "restore --job {} --all --to refused --at {}").format(job.name, at)
-        world.product.run(command).is_refused(f"that would destroy savepoint {newer[0]}")
-    elif way == "restore":
-        restore_all_at(world, job, target, f"--at {at}")
+        world.product.run(f"{unasked} --yes").is_refused(f"that would destroy savepoint {newer[0]}")
+        check_line(world, job)
+        return
+
+    if target != job.line:
+        world.product.run(unasked).is_refused(f"that would discard the confirmed checkpoint {job.line}")
+        check_line(world, job)
+    if way == "restore":
+        restore_all_at(world, job, target, f"--at {at} --yes")
     else:
-        stall_hosts(world, job, roll_back(world, job, target, way.format(job.name, at)))
+        stall_hosts(world, job, roll_back(world, job, target, f"{unasked} --yes"))
     check_line(world, job)
 
 
@@ -237,22 +256,25 @@ def rollback_further(world: World) -> None:
 
 
 def restore_alone(world: World) -> None:
-    """One worker goes back, and takes the line with it. The job is then rolled back to that line."""
-    job = world.pick_job(lambda it: it.is_running and len(it.kept) > 1)
-    target, worker = job.kept[-2], world.pick(sorted(job.roster))
-    provided(all(job.complete[it].keys() == job.roster for it in job.kept[-2:]) and not job.savepoints_after(target))
-
-    directory, began = world.product.new_name("out"), now_ms()
-    result = world.product.run(f"restore {job.name}/{worker} --at {target} --to {directory}").succeeds()
-    require_journal(world, result, directory, job.complete[target][worker])
-    require_discard_warning(result, job.line)
-    note_restored(world, job, worker, result.json["epoch"])
-    del job.complete[job.kept.pop()]
-    job.journals[worker] = job.complete[target][worker]
-    world.record(began)
-
+    """One worker of several tries to go back, after it has made a checkpoint since the last rollback."""
+    job = world.pick_job(lambda it: it.is_running and it.kept and len(it.roster) > 1)
+    worker = world.pick(sorted(it for it in job.roster if job.has_checkpoint_since_rollback(it)))
+    at = world.pick(["line", *map(str, job.kept)])
+    way = world.random.choice(["restore {} --to refused", "worker takeover {}"]).format(f"{job.name}/{worker}")
+    world.product.run(f"{way} --at {at} --yes").is_refused("the other workers would keep their later state")
     check_line(world, job)
-    resume_hosts(world, job)
+
+
+def copy_checkpoint(world: World) -> None:
+    """Looks at an old checkpoint, also of a worker that has no part in it."""
+    job = world.pick_job(lambda it: it.kept)
+    target, worker = world.pick(job.kept), world.pick(sorted(job.journals))
+    at, directory = "line" if target == job.line else target, world.product.new_name("out")
+    result = world.product.run(f"restore --copy {job.name}/{worker} --at {at} --to {directory}")
+    if worker in job.complete[target]:
+        require_journal(world, result.succeeds_quietly(), directory, job.complete[target][worker])
+    elif at == "line":
+        result.is_refused(f"{worker} is not part of the line")
 
 
 # Late and repeated commands
@@ -278,8 +300,6 @@ def late_restore(world: World) -> None:
     result, directory = run_restore(world, restore)
 
     if not is_in_time:
-        if result.code == 0 and not result.warnings:
-            check_line(world, job)
         result.is_refused(f"rollback {restore.rollback_epoch} is over for that worker")
     elif result.code == 0 or worker not in job.epochs:
         require_journal(world, result.succeeds(), directory, job.journals[worker])
@@ -377,13 +397,16 @@ def restart_alone(world: World, job: Job) -> Result:
 
 def restart_in_removed_job(world: World) -> None:
     """The whole job returns with the worker, and keeps its line."""
-    restart_alone(world, world.pick_job(lambda it: can_restart_alone(it) and it.is_removed))
+    job = world.pick_job(lambda it: can_restart_alone(it) and it.is_removed)
+    commit = restart_alone(world, job)
+    # The job may have been removed before a disaster.
+    if "restored or recovered" not in commit.stderr:
+        commit.succeeds()
 
 
 def restart_in_new_cluster(world: World) -> None:
     job = world.pick_job(lambda it: can_restart_alone(it) and not it.is_removed and not it.begun)
-    commit = restart_alone(world, job)
-    require(commit.warnings, f"`{commit.line}` may lack writes of the lost cluster, and does not warn of that")
+    restart_alone(world, job).is_refused("it may lack writes of the lost cluster")
 
 
 # Savepoints
@@ -402,7 +425,7 @@ def add_savepoint(world: World) -> None:
 def remove_savepoint(world: World) -> None:
     job = world.pick_job(lambda it: it.savepoints)
     name, began = world.pick(job.savepoints), now_ms()
-    world.product.run(f"job bookmark {job.name} --rm {name}").succeeds_quietly()
+    world.product.run(f"job bookmark {job.name} --rm {name} --yes").succeeds_quietly()
     del job.savepoints[name]
     world.record(began)
 

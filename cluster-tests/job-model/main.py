@@ -23,6 +23,8 @@ Operation = Callable[[World], None]
 WEIGHTS: dict[Operation, int] = {
     jobs.checkpoint: 14,
     jobs.partial_checkpoint: 5,
+    jobs.reuse_id: 4,
+    jobs.join_with_old_id: 4,
     jobs.await_checkpoint: 6,
     jobs.rollback_by_hosts: 3,
     jobs.restore_all: 3,
@@ -30,6 +32,7 @@ WEIGHTS: dict[Operation, int] = {
     jobs.rollback_only: 2,
     jobs.rollback_further: 2,
     jobs.restore_alone: 2,
+    jobs.copy_checkpoint: 2,
     jobs.late_restore: 5,
     jobs.stale_write: 6,
     jobs.add_job: 4,
@@ -119,7 +122,7 @@ def run_seed(options: argparse.Namespace, seed: int, counts: Counter[str]) -> bo
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, epilog=f"The operations: {', '.join(NAMES)}")
-    parser.add_argument("program", type=Path, help="dos-cluster, of release 0.5.0 or later")
+    parser.add_argument("program", type=Path, help="dos-cluster")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--operations", type=int, default=150, help="how many each seed runs")
     parser.add_argument("--seconds", type=int, default=0, help="go on with the next seeds for this long")

@@ -34,6 +34,8 @@ class Job:
     begun: dict[Id, Journals] = field(default_factory=dict)
     # The complete checkpoints that a rollback can still name.
     kept: list[Id] = field(default_factory=list)
+    # The checkpoints that the last rollback has dropped.
+    discarded: list[Id] = field(default_factory=list)
     savepoints: dict[str, Id] = field(default_factory=dict)
     is_removed: bool = False
     # That of the last rollback. `None` after a removal or a disaster, until the next rollback.
@@ -89,6 +91,7 @@ class Job:
                 self.kept = [*self.kept[-KEPT:], id]
 
     def roll_back(self, target: Id, rollback_epoch: int) -> None:
+        self.discarded = [id for id in self.complete | self.begun if id > target]
         self.complete = {id: it for id, it in self.complete.items() if id <= target}
         self.kept = [*(id for id in self.kept if id < target), target]
         self.journals |= self.complete[target]

@@ -15,8 +15,8 @@ use crate::{
         arguments::{FloorArguments, Scope, checkpoint_name, journal_and_offset, worker_name},
         cannot, fields, moment, or_dash, table,
     },
-    domain::{CheckpointId, Epoch, JobName, JournalName, Offset, WorkerRef},
-    env::fs,
+    domain::{CheckpointId, CommitCheckpoint, Epoch, JobName, JournalName, Offset, WorkerRef},
+    env::{fs, time},
     pb,
 };
 
@@ -42,8 +42,9 @@ Examples:
   dos-cluster checkpoint commit wordcount/w1 0:43 --epoch 1 counts=1200 log=96
 
 Returns once a majority has fsynced the checkpoint and all that it covers. May be repeated with
-the same offsets. Exit code 4 if another instance has taken over, if the worker has a newer
-checkpoint, or if a journal ends before its offset.")]
+the same offsets. Exit code 4 if another instance has taken over, or if a journal ends before its
+offset. Also if the id is older than the worker's last or the recovery line, or if a rollback has
+discarded it.")]
     Commit {
         /// The worker
         #[arg(value_name = "JOB/WORKER")]
@@ -60,6 +61,9 @@ checkpoint, or if a journal ends before its offset.")]
         /// Leave out journals that have no file in this directory, as those of a mirror whose files were removed
         #[arg(long, value_name = "DIR")]
         files_in: Option<PathBuf>,
+        /// After the loss of a cluster: the worker has written again whatever this cluster lacked
+        #[arg(long)]
+        complete: bool,
     },
     /// Show the durable checkpoints of a job or a worker, and what they cover
     #[command(after_help = "Example:\n  dos-cluster checkpoint list wordcount/w1")]
@@ -242,10 +246,11 @@ impl Checkpoint {
                 offsets,
                 epoch,
                 files_in,
+                complete,
             } => {
                 let given = by_journal(offsets)?;
                 let covered = covered(context, &worker, given, files_in.as_deref()).await?;
-                commit(context, &worker, id, covered, Epoch(epoch)).await
+                commit(context, &worker, id, covered, Epoch(epoch), complete).await
             }
             Verb::List { scope, floor } => list(context, &scope, floor).await,
             Verb::Line { job, floor } => {
@@ -305,11 +310,17 @@ async fn commit(
     id: CheckpointId,
     offsets: BTreeMap<JournalName, Offset>,
     epoch: Epoch,
+    is_complete: bool,
 ) -> Result<Exit, Failure> {
-    let client = context.client()?;
-    let committed = client
-        .commit_with_warning(worker, epoch, id, offsets.clone())
-        .await;
+    let commit = CommitCheckpoint {
+        worker: worker.clone(),
+        epoch,
+        id,
+        offsets: offsets.clone(),
+        at_unix_ms: time::unix_millis(),
+        is_complete,
+    };
+    let committed = context.client()?.commit_with_warning(commit).await;
     let (log_index, warning) = committed.map_err(|error| {
         let failure = Failure::from(error);
         if failure.exit == Exit::Timeout {

@@ -13,6 +13,7 @@ mod checkpoint;
 mod children;
 mod completions;
 mod confirm;
+mod consent;
 mod deploy;
 
 mod endpoint;
@@ -25,7 +26,6 @@ mod job;
 mod join;
 mod journal;
 mod leader;
-mod line_warnings;
 mod logs;
 
 mod man_pages;

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use super::{
-    Client, ClientError, Effect,
+    Client, ClientError, Consent, Effect,
     call::{NodeCall, Plan, stub},
     read::Floor,
 };
@@ -11,8 +11,8 @@ use crate::{
     codec::{CodecError, wire},
     domain::{
         Addresses, BeginFold, CheckpointId, CommitCheckpoint, Epoch, JobName, JournalName,
-        JournalRef, Offset, OpenWorker, PruneJournal, RemoveWorker, RestorePoint, Retention,
-        SetRetention, TakenOver, Takeover, Truncate, WorkerRef, checkpoint::DISCARDED,
+        JournalRef, Offset, OpenWorker, PruneJournal, Rejected, RemoveWorker, RestorePoint,
+        Retention, SetRetention, TakenOver, Takeover, Truncate, WorkerRef, checkpoint::DISCARDED,
     },
     env::time::{self, Instant},
     pb::{
@@ -62,6 +62,21 @@ pub struct TakeoverOptions {
     pub by: String,
     /// The addresses of the new incarnation; `None` keeps the known ones.
     pub endpoint: Option<Addresses>,
+    /// What the takeover may discard or kill.
+    pub consent: Consent,
+}
+
+impl TakeoverOptions {
+    /// For a caller that repeats a takeover of its own, to which the servers had agreed.
+    pub(super) fn repeated(epoch: Epoch, point: RestorePoint, by: &str) -> Self {
+        Self {
+            expected_epoch: Some(epoch),
+            point,
+            by: by.to_owned(),
+            endpoint: None,
+            consent: Consent::ALL,
+        }
+    }
 }
 
 /// Options of [`Client::remove_worker`].
@@ -114,7 +129,8 @@ impl Client {
     /// call may be repeated. Without it, the call is not repeated once an attempt may have been carried out.
     ///
     /// # Errors
-    /// `Rejected`, with unknown effect when an earlier attempt was not answered; or as any call.
+    /// `Rejected` if the takeover needs a [`Consent`]. `Rejected` with unknown effect when an earlier attempt was not answered; or as
+    /// any call.
     pub async fn takeover(
         &self,
         worker: &WorkerRef,
@@ -127,11 +143,14 @@ impl Client {
             point,
             by: by.to_owned(),
             endpoint: None,
+            consent: Consent::default(),
         };
         self.takeover_with(worker, options).await
     }
 
-    /// Takes a worker over like [`Client::takeover`], and sets the new incarnation's addresses in the same command.
+    /// Takes a worker over like [`Client::takeover`], with a consent, or with the new incarnation's addresses.
+    ///
+    /// If the primary of a worker of `run` has just fallen silent, this waits until its lease has run out.
     ///
     /// # Errors
     /// As [`Client::takeover`].
@@ -141,7 +160,6 @@ impl Client {
         options: TakeoverOptions,
     ) -> Result<TakenOver, ClientError> {
         let what = format!("take over worker {worker}");
-        let plan = self.plan(what.clone(), options.expected_epoch.is_some());
         let takeover = pb::Takeover::from(Takeover {
             worker: worker.clone(),
             expected_epoch: options.expected_epoch,
@@ -149,9 +167,33 @@ impl Client {
             by: options.by,
             at_unix_ms: time::unix_millis(),
             endpoint: options.endpoint,
+            consent: Some(options.consent),
         });
-        let (taken, node) = unary!(self, plan, WorkersClient.takeover(takeover))?;
-        TakenOver::try_from(taken).map_err(|e| bad_answer(what, node, &e))
+        let mut first_refusal = None;
+        loop {
+            let plan = self.plan(what.clone(), options.expected_epoch.is_some());
+            let request = takeover.clone();
+            let error = match unary!(self, plan, WorkersClient.takeover(request)) {
+                Ok((taken, node)) => {
+                    return TakenOver::try_from(taken).map_err(|e| bad_answer(what, node, &e));
+                }
+                Err(error) => error,
+            };
+            let Some(Rejected::ProgramRuns {
+                revision, lease_ms, ..
+            }) = error.rejected()
+            else {
+                return Err(error);
+            };
+
+            // A primary that is alive renews its lease, which changes the revision.
+            let lease = Duration::from_millis(*lease_ms);
+            let (first, ends) = *first_refusal.get_or_insert((*revision, time::deadline(lease)));
+            if first != *revision || Instant::now() > ends || error.effect() != Effect::None {
+                return Err(error);
+            }
+            time::sleep(super::lease::RENEW_EVERY).await;
+        }
     }
 
     /// Fences a worker and takes it out of its job, whose recovery line no longer waits for it. Returns until when its bytes stay, in
@@ -317,7 +359,9 @@ impl Client {
     /// that the checkpoint covers; a journal that is missing is covered up to 0. Safe to repeat.
     ///
     /// # Errors
-    /// `Rejected`: fenced, not newer than the last checkpoint, or beyond a tail; or as any call.
+    /// `Rejected` if the worker is fenced, if an offset is beyond a tail, or if the checkpoint may
+    /// lack what a lost cluster had. Also if the id is not newer than the last one, is older than
+    /// the recovery line, or was discarded by a rollback. Or as any call.
     pub async fn commit_checkpoint(
         &self,
         worker: &WorkerRef,
@@ -325,7 +369,15 @@ impl Client {
         id: CheckpointId,
         offsets: BTreeMap<JournalName, Offset>,
     ) -> Result<u64, ClientError> {
-        let (log_index, warning) = self.commit_with_warning(worker, epoch, id, offsets).await?;
+        let commit = CommitCheckpoint {
+            worker: worker.clone(),
+            epoch,
+            id,
+            offsets,
+            at_unix_ms: time::unix_millis(),
+            is_complete: false,
+        };
+        let (log_index, warning) = self.commit_with_warning(commit).await?;
         if let Some(warning) = warning {
             tracing::warn!("{warning}");
         }
@@ -335,19 +387,13 @@ impl Client {
     /// The same, but the caller shows the server's warning.
     pub(crate) async fn commit_with_warning(
         &self,
-        worker: &WorkerRef,
-        epoch: Epoch,
-        id: CheckpointId,
-        offsets: BTreeMap<JournalName, Offset>,
+        commit: CommitCheckpoint,
     ) -> Result<(u64, Option<String>), ClientError> {
-        let commit = pb::CommitCheckpoint::from(CommitCheckpoint {
-            worker: worker.clone(),
-            epoch,
-            id,
-            offsets,
-            at_unix_ms: time::unix_millis(),
-        });
-        let plan = self.plan(format!("commit checkpoint {id} of worker {worker}"), true);
+        let what = format!(
+            "commit checkpoint {} of worker {}",
+            commit.id, commit.worker
+        );
+        let (plan, commit) = (self.plan(what, true), pb::CommitCheckpoint::from(commit));
         let attempt = |call: NodeCall| {
             let request = call.request(commit.clone());
             async move {

@@ -1,15 +1,15 @@
 //! Calls about a job as a whole: its rollbacks and savepoints.
 
 use super::{
-    Client, ClientError, Floor, TakeoverOptions,
+    Client, ClientError, Consent, Effect, Floor, TakeoverOptions,
     call::{NodeCall, stub},
     calls::{bad_answer, unary},
 };
 use crate::{
     codec::wire::{checkpoint_id_from_pb, checkpoint_id_to_pb},
     domain::{
-        CheckpointId, ClusterVersion, JobName, JoinRollback, RestorePoint, TakenOver, WorkerName,
-        WorkerRef,
+        CheckpointId, ClusterVersion, JobName, JoinRollback, Rejected, RestorePoint, TakenOver,
+        WorkerName, WorkerRef,
     },
     env::rng,
     pb::{self, change_job::Step, jobs_client::JobsClient},
@@ -30,6 +30,8 @@ pub struct RollbackOptions {
     pub failed_rollback_epoch: Option<u64>,
     /// The worker that asks. If it was not restored since the last rollback, nothing changes.
     pub worker: Option<WorkerName>,
+    /// What the rollback may discard. A rollback to the recovery line needs no consent.
+    pub consent: Consent,
     /// Only tell what would happen.
     pub dry_run: bool,
     /// Who rolls the job back, as free text. The fenced workers are told.
@@ -45,8 +47,9 @@ impl Client {
     /// [`RollbackOptions::worker`] also gets it after the other workers have resumed.
     ///
     /// # Errors
-    /// `Rejected` with `NoRecoveryLine` or `UnknownCheckpoint`; `Failed` without effect if a
-    /// savepoint is in the way, or a server is older than 0.5.0; or as any call.
+    /// `Rejected` with `NoRecoveryLine` or `UnknownCheckpoint`, or if the rollback needs more
+    /// [consent](RollbackOptions::consent); `Failed` without effect if a savepoint is in the way,
+    /// or a server is older than 0.5.0; or as any call.
     pub async fn roll_back_job(
         &self,
         job: &JobName,
@@ -58,6 +61,7 @@ impl Client {
             allow_empty: options.allow_empty,
             failed_rollback_epoch: options.failed_rollback_epoch,
             worker: options.worker.map(|it| it.to_string()),
+            consent: Some(options.consent.into()),
         };
         let request = |target, dry_run| pb::RollBackRequest {
             job: job.to_string(),
@@ -68,6 +72,18 @@ impl Client {
         let planned = self.send_rollback(request(target.clone(), true)).await?;
         if options.dry_run || planned.is_done {
             return Ok(planned);
+        }
+        // Servers of 0.6.0 do not ask for consent themselves.
+        if let Ok(newest) = checkpoint_id_from_pb(planned.discarded_line)
+            && !options.consent.discard
+        {
+            let rejected = Box::new(Rejected::DiscardsCheckpoints {
+                job: job.clone(),
+                after: checkpoint_id_from_pb(planned.checkpoint).ok(),
+                newest,
+            });
+            let effect = Effect::None;
+            return Err(ClientError::Rejected { rejected, effect });
         }
 
         // With the epoch in it, an attempt that arrives late does not end the next run.
@@ -173,6 +189,18 @@ impl Client {
         });
         let (taken, node) = unary!(self, plan, JobsClient.join_rollback(join))?;
         TakenOver::try_from(taken).map_err(|error| bad_answer(what, node, &error))
+    }
+
+    /// Says whether the job's workers are independent: none uses results of another. Each of such
+    /// workers can be restored at a checkpoint alone, and can join with any checkpoint id.
+    ///
+    /// # Errors
+    /// `Rejected` with `UnknownJob`; `Failed` without effect until all servers are upgraded; or as
+    /// any call.
+    pub async fn set_independent(&self, job: &JobName, is: bool) -> Result<(), ClientError> {
+        let what = format!("set whether the workers of job {job} are independent");
+        let request = change(job, 0, Step::Independent(is));
+        self.change_job(&what, request).await.map(drop)
     }
 
     /// Names the job's recovery line, or the files that all its workers of `run` have now. The

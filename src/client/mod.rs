@@ -69,6 +69,7 @@ use std::{
     time::Duration,
 };
 
+pub use crate::domain::Consent;
 pub use append::{AppendOptions, AppendPhase, AppendProgress, AppendStream, AppendWatch};
 pub use backup::{BackupFileReader, BackupPart, BackupSource};
 pub use calls::*;

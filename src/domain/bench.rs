@@ -3,10 +3,10 @@
 pub(in crate::domain) use bytes::Bytes;
 
 pub(in crate::domain) use super::{
-    Addresses, CheckpointId, ClusterVersion, Endpoint, Epoch, FencingToken, JournalId, JournalKind,
-    Member, NodeId, Offset, OffsetRange, Rejected, Retention, State, StoreChange, TakeoverInfo,
-    WorkerId, Writer, commands::*, limits::*, recovery_line::JobCheckpoints, rejected::what,
-    state::Counters,
+    Addresses, CheckpointId, ClusterVersion, Consent, Endpoint, Epoch, FencingToken, JournalId,
+    JournalKind, Member, NodeId, Offset, OffsetRange, Rejected, Retention, State, StoreChange,
+    TakeoverInfo, WorkerId, Writer, commands::*, limits::*, recovery_line::JobCheckpoints,
+    rejected::what, state::Counters,
 };
 
 /// A state, and the log index it is at.
@@ -170,6 +170,7 @@ pub(in crate::domain) fn commit(
             .map(|(name, at)| (name.parse().unwrap(), Offset(*at)))
             .collect(),
         at_unix_ms: 2000,
+        is_complete: false,
     })
 }
 
@@ -185,6 +186,7 @@ pub(in crate::domain) fn take_over(
         by: "a test".to_owned(),
         at_unix_ms: 3000,
         endpoint: None,
+        consent: Some(Consent::ALL),
     })
 }
 

@@ -29,6 +29,8 @@ pub(crate) struct Runner {
     pub(crate) seen_unix_ms: u64,
     /// When a renewal runs out, by the runner's own clock. It only orders that runner's renewals.
     pub(crate) until_ms: u64,
+    /// Whether its own takeovers carry a [`Consent`](super::Consent). Those of 0.6.0 do not.
+    pub(crate) sends_consent: bool,
 }
 
 /// A worker has one from its first `run` on.
@@ -50,6 +52,13 @@ pub(crate) struct Lease {
 impl Lease {
     pub(crate) fn is_stopped(&self) -> bool {
         self.control.as_ref().is_some_and(|it| it.stopped)
+    }
+
+    /// Whether a host has lately renewed it. This compares two clocks, so it must not decide who
+    /// may run the program.
+    pub(crate) fn is_renewed(&self, now_unix_ms: u64) -> bool {
+        let is_recent = |it: &Runner| now_unix_ms.saturating_sub(it.seen_unix_ms) < it.lease_ms;
+        self.holder.as_ref().is_some_and(is_recent)
     }
 
     /// Drops the standbys, the repairs and the offer of hosts that have stopped reporting.
@@ -78,13 +87,6 @@ impl Lease {
 
 #[cfg(feature = "server")]
 impl Lease {
-    /// Whether a host has lately renewed it. This compares two clocks, so it must not decide who
-    /// may run the program.
-    pub(crate) fn is_renewed(&self, now_unix_ms: u64) -> bool {
-        let is_recent = |it: &Runner| now_unix_ms.saturating_sub(it.seen_unix_ms) < it.lease_ms;
-        self.holder.as_ref().is_some_and(is_recent)
-    }
-
     /// Whether the program of this epoch serves without having used a file.
     pub(crate) fn has_unused_files(&self, epoch: Epoch) -> bool {
         self.usage
@@ -252,7 +254,7 @@ impl State {
     }
 }
 
-message! { Runner = pb::Runner { id, host, lease_ms, guarded, caught_up, seen_unix_ms, until_ms } }
+message! { Runner = pb::Runner { id, host, lease_ms, guarded, caught_up, seen_unix_ms, until_ms, sends_consent } }
 message! { Lease = pb::Lease { holder, revision, standbys, copies, control, repairs, deploys, old_hosts, usage } }
 
 impl Field<pb::Runner> for Runner {

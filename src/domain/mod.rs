@@ -38,6 +38,7 @@ pub use ids::{
     ClusterId, GroupId, JobId, JobName, JournalId, JournalName, JournalRef, NameError, NodeId,
     WorkerId, WorkerName, WorkerRef,
 };
+pub use job::Consent;
 pub use journal::{Journal, JournalKind};
 pub use member::Member;
 pub use offset::{Offset, OffsetRange};

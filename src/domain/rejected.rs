@@ -39,10 +39,12 @@ pub mod what {
     /// The jobs with a size limit of their own.
     pub(crate) const JOB_LIMITS: &str =
         "jobs with a limit of their own (`job set --max-bytes default` removes one)";
+    /// The jobs of one name that `job rm` has removed, and that can still be brought back.
+    pub(crate) const REMOVED_JOBS: &str = "removed jobs of this name (wait until one expires, or delete them all with `job rm --now`)";
     /// Something that a newer version names and this one does not know.
     pub const OTHER: &str = "items";
     /// All of them.
-    pub const ALL: [&str; 13] = [
+    pub const ALL: [&str; 14] = [
         APPEND,
         COMMAND,
         ADDRESS,
@@ -55,6 +57,7 @@ pub mod what {
         BOOKMARKS,
         UNDOS,
         JOB_LIMITS,
+        REMOVED_JOBS,
         OTHER,
     ];
 }
@@ -272,6 +275,139 @@ pub enum Rejected {
         /// The node asked for.
         node: NodeId,
     },
+    /// A takeover or a rollback lacks [`Consent::discard`](super::Consent::discard).
+    #[error(
+        "job {job} would lose {}, for good. `dos-cluster restore --copy` reads a checkpoint and \
+         changes nothing. To discard them, give --yes, or `consent.discard` in a program", checkpoints_in_words(*.after, *.newest)
+    )]
+    DiscardsCheckpoints {
+        /// The job.
+        job: JobName,
+        /// The checkpoint that the job would go back to; `None`: its beginning.
+        after: Option<CheckpointId>,
+        /// The newest checkpoint that would go.
+        newest: CheckpointId,
+    },
+    /// One worker of several would go back to a checkpoint, while the others keep their later state.
+    #[error(
+        "worker {worker} cannot go back to checkpoint {id} alone: the job's other workers may have \
+         results of its later work, so the next checkpoint would mix two runs. Roll the whole job \
+         back with `dos-cluster job rollback {job}`, or read the checkpoint with `restore --copy`. \
+         If the workers do not depend on each other, run `dos-cluster job set {job} --independent`",
+        job = .worker.job
+    )]
+    RolledBackAlone {
+        /// The worker.
+        worker: WorkerRef,
+        /// The checkpoint.
+        id: CheckpointId,
+    },
+    /// A rollback lacks [`Consent::alone`](super::Consent::alone).
+    #[error(
+        "checkpoint {id} of job {job} is no longer whole: {deleted} of its workers had their data \
+         deleted. To roll back without their state, give --yes to `dos-cluster job rollback`, or \
+         `consent.alone` in a program"
+    )]
+    LacksDeletedWorkers {
+        /// The job.
+        job: JobName,
+        /// The checkpoint.
+        id: CheckpointId,
+        /// How many of its workers are gone.
+        deleted: u64,
+    },
+    /// A takeover lacks [`Consent::fence_primary`](super::Consent::fence_primary).
+    #[error(
+        "the program of worker {worker} is running on {host:?}, and a takeover would kill it. \
+         `dos-cluster restore --copy` gives its files and leaves it running. To kill it, give \
+         --yes, or `consent.fence_primary` in a program"
+    )]
+    ProgramRuns {
+        /// The worker.
+        worker: WorkerRef,
+        /// The primary's host and process.
+        host: String,
+        /// Changes whenever the primary renews its lease.
+        revision: u64,
+        /// How long a renewal counts.
+        lease_ms: u64,
+    },
+    /// The job has a recovery line, but this worker has no part in it.
+    #[error(
+        "worker {worker} is not part of its job's recovery line: it has joined since, had left \
+         before, or belongs to a removed job of that name. Name one of its own checkpoints, which \
+         `dos-cluster checkpoint list {worker}` shows"
+    )]
+    NotInLine {
+        /// The worker.
+        worker: WorkerRef,
+    },
+    /// The worker would bring the checkpoints of a removed job into a new job of that name.
+    #[error(
+        "worker {worker} belongs to a removed job, and other workers have taken that job's name. \
+         `dos-cluster restore --copy` gives its files. To let a new worker of this name join, \
+         first delete the old one with `dos-cluster worker rm {worker} --now`"
+    )]
+    OfRemovedJob {
+        /// The worker.
+        worker: WorkerRef,
+    },
+    /// A worker that has joined late makes a checkpoint which the job has already passed.
+    #[error(
+        "checkpoint {id} of worker {worker} is older than the job's recovery line {line}, which \
+         was confirmed without this worker. Begin with {line} or a later id, and open all workers \
+         of a new job before its first checkpoint. If the workers do not depend on each other, run \
+         `dos-cluster job set {job} --independent`", job = .worker.job
+    )]
+    CheckpointBeforeLine {
+        /// The worker.
+        worker: WorkerRef,
+        /// The id asked for.
+        id: CheckpointId,
+        /// The recovery line.
+        line: CheckpointId,
+    },
+    /// The id was that of a checkpoint which a rollback has discarded.
+    #[error(
+        "worker {worker} cannot use the id {id} again: a rollback has discarded the checkpoints up \
+         to {newest}, and somebody may still wait for one of them. Use a higher id. After a \
+         rollback of the job, begin each id with the rollback epoch that it has printed, as in {}:{}",
+        .newest.rollback_epoch.saturating_add(1), .id.number
+    )]
+    CheckpointDiscarded {
+        /// The worker.
+        worker: WorkerRef,
+        /// The id asked for.
+        id: CheckpointId,
+        /// The newest discarded id.
+        newest: CheckpointId,
+    },
+    /// The worker goes on after the loss of its cluster, and this cluster may lack its last writes.
+    #[error(
+        "checkpoint {id} of worker {worker} may have a gap: the cluster was restored or recovered, \
+         and may lack what the worker wrote {}. Roll the job back with `dos-cluster job rollback \
+         {job}{}`, and use the new rollback epoch. If nothing is missing, give --complete to \
+         `dos-cluster checkpoint commit`",
+        .known.map_or("to the lost cluster".into(), |it| format!("after checkpoint {it}")),
+        .known.map_or(" --allow-empty", |_| ""),
+        job = .worker.job
+    )]
+    MayLackWrites {
+        /// The worker.
+        worker: WorkerRef,
+        /// The id asked for.
+        id: CheckpointId,
+        /// The newest checkpoint that this cluster has of the worker, or else of its job.
+        known: Option<CheckpointId>,
+    },
+}
+
+/// Names the checkpoints after `after`, up to `newest`.
+pub(crate) fn checkpoints_in_words(after: Option<CheckpointId>, newest: CheckpointId) -> String {
+    match after.filter(|after| *after < newest) {
+        Some(after) => format!("the confirmed checkpoints after {after}, up to {newest}"),
+        None => format!("the confirmed checkpoints up to {newest}"),
+    }
 }
 
 /// The message of `EpochFenced`. If `held` is newer than `current`, that epoch was never given out.

@@ -260,6 +260,8 @@ async fn every_command_answers_in_json() {
         (&shown["bytes"], &shown["run"]),
         (&w1["bytes"], &false.into())
     );
+    let set = told.done("job set", &["job", "--independent"], b"").await;
+    assert_eq!(set["independent"], true, "{set}");
     let taken = told
         .done("worker takeover", &["job/w1", "--at", "line"], b"")
         .await;

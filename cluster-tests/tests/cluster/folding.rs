@@ -26,6 +26,8 @@ pub(crate) struct Worker {
     files: Files,
     /// By the checkpoint's number.
     kept: BTreeMap<u64, Files>,
+    /// The number of the last checkpoint, even if a restore has discarded it.
+    last_made: u64,
     steps: u64,
 }
 
@@ -51,6 +53,7 @@ impl Worker {
             name,
             files: Files::new(),
             kept: BTreeMap::new(),
+            last_made: 0,
             steps: 0,
         }
     }
@@ -95,7 +98,8 @@ impl Worker {
     /// Makes the next checkpoint, behind 20 changes.
     async fn go_on(&mut self) {
         (0..20).for_each(|_| self.change());
-        let number = self.kept.keys().last().map_or(1, |last| last + 1);
+        self.last_made += 1;
+        let number = self.last_made;
         self.dir().checkpoint(id(number)).await.unwrap();
         self.kept.insert(number, self.files.clone());
     }
@@ -161,6 +165,7 @@ impl Worker {
             .unwrap();
         let mut options = RestoreOptions::new(self.name.clone(), to, "test");
         options.point = RestorePoint::Checkpoint(id(oldest));
+        options.consent.discard = true;
         self.client.restore(options, &|_| {}).await.unwrap();
         self.files = self.kept[&oldest].clone();
         self.kept.retain(|number, _| *number <= oldest);

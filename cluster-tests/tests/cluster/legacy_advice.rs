@@ -82,7 +82,12 @@ async fn what_is_planned_is_told_to_people_and_what_is_restored_is_what_was_plan
     assert!(files(&to, &[]).is_empty());
 
     phase("the restore does what was planned, and says what it passed over");
-    let done = told(&cluster, &to, &[&moved[..], &["--at", "1"]].concat()).await;
+    let done = told(
+        &cluster,
+        &to,
+        &[&moved[..], &["--at", "1", "--yes"]].concat(),
+    )
+    .await;
     let done = done.done();
     for part in [
         &format!("{history} is not one of this worker's files and was skipped, with 1 record\n"),

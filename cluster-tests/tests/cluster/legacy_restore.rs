@@ -206,7 +206,12 @@ async fn a_legacy_worker_is_restored_by_one_command_and_nothing_is_left_to_do_by
     phase("an earlier checkpoint comes back elsewhere, where the worker is reached now");
     let moved = cluster.dir().join("moved");
     let addresses = ["--control", "10.0.0.7:3131", "--data", "10.0.0.7:3132"];
-    let report = restore(&cluster, &moved, &[&addresses[..], &["--at", "1"]].concat()).await;
+    let report = restore(
+        &cluster,
+        &moved,
+        &[&addresses[..], &["--at", "1", "--yes"]].concat(),
+    )
+    .await;
     let report = report.done().json();
     assert_eq!(
         (&report["epoch"], &report["checkpoint"]),

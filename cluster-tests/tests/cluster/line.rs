@@ -83,6 +83,7 @@ async fn a_takeover_at_the_line_cuts_the_journal_and_drops_later_checkpoints() {
     assert!(output.stdout.contains("0:3"), "{output:?}");
 
     phase("take the fast one over at the line");
+    client.set_independent(&job, true).await.unwrap();
     let taken = client
         .takeover(&fast.owner, None, RestorePoint::Line, "test")
         .await
@@ -124,7 +125,7 @@ async fn a_takeover_at_the_line_cuts_the_journal_and_drops_later_checkpoints() {
         "{stale}"
     );
     client
-        .commit_checkpoint(&fast.owner, Epoch(2), id(4), offsets)
+        .commit_checkpoint(&fast.owner, Epoch(2), id(6), offsets)
         .await
         .unwrap();
 
@@ -139,7 +140,7 @@ async fn a_takeover_at_the_line_cuts_the_journal_and_drops_later_checkpoints() {
         .iter()
         .find(|worker| worker.worker == "fast")
         .unwrap();
-    assert_eq!(newest.newest.unwrap().number, 4);
+    assert_eq!(newest.newest.unwrap().number, 6);
     let bytes = raw::read(cluster.nodes[1].address(), &fast, raw::linearizable())
         .await
         .unwrap();

@@ -1,5 +1,5 @@
-//! No command discards a confirmed checkpoint without a warning: not when it is late or repeated,
-//! and not after a removal.
+//! No command discards a confirmed checkpoint unasked: not when it names an old checkpoint, not when
+//! it is late or repeated, and not after a removal.
 
 use dos_cluster::client::{Job, JobError};
 use dos_cluster_tests::{CliOutput, TestCluster, phase};
@@ -36,7 +36,7 @@ async fn job_of(workers: &str) -> TestCluster {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_late_restore_is_refused_and_other_commands_name_what_they_discard() {
+async fn a_late_restore_is_refused_and_other_commands_discard_only_on_request() {
     let cluster = job_of("a b").await;
     let asked = sh(&cluster, "make 2 a; $dos job rollback j --worker b").await;
     let _ = asked.exits_with(0, &["--rollback 1 --to DIR"]);
@@ -61,22 +61,42 @@ async fn a_late_restore_is_refused_and_other_commands_name_what_they_discard() {
         .await
         .exits_with(4, &["last rollback is number 2"]);
 
-    phase("commands that are told to go back do so, with a warning");
+    phase("commands that are told to go back name what that discards, and need --yes");
+    exact(&cluster, "$dos job set j --independent").await;
     let mut epoch = 2;
     for command in [
-        "$dos restore j/b --at 1:2 --to planned --dry-run",
         "$dos restore j/b --at 1:2 --to alone",
         "$dos worker takeover j/a --at 1:2",
         "$dos job rollback j --at 1:2",
-        "$dos job rewind j --at 1:2 --yes",
         "all --at 1:2",
     ] {
         epoch += 10;
         exact(&cluster, &format!("make {epoch}:3 a b")).await;
         let discarded = format!("the confirmed checkpoints after 1:2, up to {epoch}:3");
+        let before = exact(&cluster, "$dos worker list j").await;
         let _ = sh(&cluster, command)
             .await
-            .exits_with(0, &["warning:", &discarded]);
+            .exits_with(4, &[&discarded, "--copy", "--yes"]);
+        assert_eq!(exact(&cluster, "$dos worker list j").await, before);
+
+        let _ = sh(&cluster, &format!("{command} --yes")).await.done();
+        let line = exact(&cluster, "$dos checkpoint line j -o json | jq -r .line").await;
+        assert_eq!(line, "1:2\n");
+    }
+
+    phase("a terminal is asked");
+    exact(&cluster, "make 60:3 a b").await;
+    for (typed, code) in [("y", 4), ("j", 0)] {
+        let asked =
+            format!("echo {typed} | script -qec \"$dos job rollback j --at 1:2\" /dev/null >&2");
+        let _ = sh(&cluster, &asked)
+            .await
+            .exits_with(code, &["up to 60:3, for good? Type j"]);
+    }
+
+    phase("a discarded id stays discarded");
+    for again in ["$dos checkpoint await j 60:3", "make 60:3 b"] {
+        let _ = sh(&cluster, again).await.exits_with(4, &["discarded"]);
     }
     let deleted = sh(&cluster, "$dos worker rm j/b --now --yes").await;
     let _ = deleted.exits_with(0, &["warning: the recovery line 1:2 includes j/b"]);
@@ -107,8 +127,25 @@ async fn a_removed_job_keeps_its_line_and_then_goes_on_as_any_other() {
     let other = sh(&cluster, "$dos restore j/c --copy --at two --to c").await;
     let _ = other.exits_with(4, &["does not include j/c"]);
     exact(&cluster, "$dos job bookmark j --rm two").await;
-    let saved = sh(&cluster, "$dos job rm j --yes >&2; all --at three").await;
+    let saved = sh(&cluster, "$dos job rm j --yes >&2; all --at three --yes").await;
     assert_eq!(saved.exits_with(0, &["up to 1:3"]).stdout, "a=1;b=1;c=1;");
+
+    phase("a new job of the same name has another line");
+    exact(&cluster, "make 9:2 a b c; $dos job rm j --yes; make 1 d").await;
+    let copied = exact(
+        &cluster,
+        "$dos restore j/a --copy --at line --to old >&2; xargs <old/log",
+    )
+    .await;
+    assert_eq!(copied, "1 9:2\n");
+    for returns in [
+        "$dos restore j/a --at line --to back",
+        "$dos worker open j/a",
+    ] {
+        let _ = sh(&cluster, returns)
+            .await
+            .exits_with(4, &["belongs to a removed job"]);
+    }
     cluster.finish().await;
 }
 

@@ -142,30 +142,37 @@ async fn a_rotation_with_prune_keeps_the_recovery_line_and_one_with_rm_warns() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_worker_that_goes_back_to_the_line_without_the_others_gets_a_warning() {
+async fn a_worker_goes_back_without_the_others_only_if_they_are_independent() {
     let cluster = job_of_two().await;
     let to = cluster.dir().display();
-    for (command, warns) in [
-        (
-            format!("restore job/w1 --at line --to {to}/a").as_str(),
-            true,
-        ),
-        (
-            &format!("restore job/w1 --at line --copy --to {to}/b"),
-            false,
-        ),
-        ("worker takeover job/w1 --at line", true),
-        ("worker takeover job/w2 --at 0:1", false),
-        ("worker rm job/w2 --yes", false),
-        ("worker takeover job/w1 --at line", false),
-    ] {
-        let said = dos(&cluster, command).await.done().stderr;
-        assert_eq!(
-            said.contains("restore all with `--at 0:1`"),
-            warns,
-            "{command}: {said}"
-        );
+    let alone = [
+        &format!("restore job/w1 --at line --to {to}/a"),
+        "worker takeover job/w1 --at line --yes",
+        "worker takeover job/w2 --at 0:1",
+    ];
+    let before = dos(&cluster, "worker list job").await.done().stdout;
+    for command in alone {
+        let refused = dos(&cluster, command).await;
+        let _ = refused.exits_with(4, &["job rollback job", "job set job --independent"]);
     }
+    assert_eq!(dos(&cluster, "worker list job").await.done().stdout, before);
+    let copy = format!("restore job/w1 --at line --copy --to {to}/b");
+    let _ = dos(&cluster, &copy).await.done();
+
+    phase("nor does a worker join with a checkpoint that the job has passed");
+    let late = "checkpoint commit job/w3 0 --epoch 1";
+    append(&cluster, "job/w3/old", "one").await;
+    let refused = dos(&cluster, late).await;
+    let _ = refused.exits_with(4, &["older than the job's recovery line 0:1"]);
+
+    let _ = dos(&cluster, "job set job --independent").await.done();
+    let shown = dos(&cluster, "job show job -o json").await.done().json();
+    assert_eq!(shown["independent"], true);
+    for command in alone.into_iter().chain([late]) {
+        let _ = dos(&cluster, command).await.done();
+    }
+    let line = dos(&cluster, "checkpoint line job -o json").await.done();
+    assert_eq!(line.json()["line"], "0:1");
     cluster.finish().await;
 }
 

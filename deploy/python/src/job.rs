@@ -144,6 +144,7 @@ impl Job {
         let job = self.job.get()?;
         let mut options = RollbackOptions::default();
         (options.savepoint, options.by) = (Some(savepoint), "Job.rewind in Python".into());
+        options.consent.discard = true;
         Ok(change(async move {
             Ok(nothing(
                 job.client().roll_back_job(job.name(), options).await?,

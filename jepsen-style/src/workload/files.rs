@@ -246,6 +246,7 @@ impl FileWorker<'_> {
         loop {
             let mut options = RestoreOptions::new(self.worker.clone(), &dir, "the next life");
             if let Some((rollback_epoch, number)) = to {
+                options.consent.discard = true;
                 options.point = RestorePoint::Checkpoint(CheckpointId {
                     rollback_epoch,
                     number,

@@ -155,6 +155,7 @@ impl Load {
                 Rejected::EpochFenced { .. }
                     | Rejected::WriterFenced { .. }
                     | Rejected::CheckpointNotNewer { .. }
+                    | Rejected::CheckpointBeforeLine { .. }
                     | Rejected::WrongOffset { .. }
             ),
             ClientError::TailMismatch { .. }

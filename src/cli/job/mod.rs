@@ -14,14 +14,14 @@ use serde::Serialize;
 
 use super::removal::{RemovalArguments, ask, kept_in_words, remove};
 use crate::{
-    client::Floor,
+    client::{Client, Floor},
     console::{
         Column, Context, Exit, Failure, Progress,
         arguments::{FloorArguments, checkpoint_name},
         counted, fields, or_dash,
         output::whoami,
     },
-    domain::{JobName, Retention},
+    domain::{JobName, Rejected, Retention},
     pb,
 };
 
@@ -112,6 +112,8 @@ struct JobRow {
     archive: &'static str,
     /// `null`: no limit.
     max_bytes: Option<u64>,
+    /// Whether the user has said that the workers do not depend on each other.
+    independent: bool,
 }
 
 const COLUMNS: &[Column<JobRow>] = &[
@@ -140,6 +142,7 @@ impl JobRow {
             keeps_defaults: !stat.own_retention,
             archive: archived(stat.archives_run_only),
             max_bytes: stat.max_bytes,
+            independent: stat.is_independent,
         }
     }
 
@@ -193,6 +196,10 @@ async fn show(context: &Context, job: &JobName, floor: FloorArguments) -> Result
             0 => row.workers.to_string(),
             retired => format!("{} and {retired} retired", row.workers),
         };
+        let workers = match row.independent {
+            true => format!("{workers}, independent of each other"),
+            false => workers,
+        };
         let whose = if row.keeps_defaults {
             ", the default"
         } else {
@@ -233,6 +240,26 @@ fn bound_in_words(keep_bytes: Option<u64>) -> String {
     keep_bytes.map(words).unwrap_or_default()
 }
 
+/// Retires all `workers` of a job at once.
+async fn retire(
+    client: &Client,
+    job: &JobName,
+    workers: &[pb::WorkerStat],
+    removal: &RemovalArguments,
+) -> Result<(), Failure> {
+    let by = || whoami("dos-cluster job rm");
+    match client.retire_job(job, by()).await {
+        // The earlier jobs of this name are to be deleted anyway, and that makes room.
+        Err(error) if removal.now && matches!(error.rejected(), Some(Rejected::TooMany { .. })) => {
+            for stat in workers.iter().filter(|it| it.retired_at_unix_ms.is_some()) {
+                remove(client, stat, removal).await?;
+            }
+            Ok(client.retire_job(job, by()).await?)
+        }
+        retired => Ok(retired?),
+    }
+}
+
 async fn rm(context: &Context, job: &JobName, removal: &RemovalArguments) -> Result<Exit, Failure> {
     let client = context.client()?;
     let workers = client.list_workers(Some(job), Floor::Linearizable).await?;
@@ -260,7 +287,7 @@ async fn rm(context: &Context, job: &JobName, removal: &RemovalArguments) -> Res
         // The refusal comes before any removal.
         workers.sort_by_key(|it| present.contains(&(it.worker.clone(), it.epoch)));
     } else if client.can_roll_back(job).await? {
-        client.retire_job(job, whoami("dos-cluster job rm")).await?;
+        retire(&client, job, &workers, removal).await?;
         workers = list().await?;
         if removal.now {
             for savepoint in client.job_details(job).await?.savepoints {

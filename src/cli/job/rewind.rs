@@ -10,6 +10,7 @@ use super::rollback;
 use crate::{
     cli::{
         confirm::confirm,
+        consent,
         when::{self, At},
         worker::Control,
     },
@@ -106,26 +107,21 @@ impl Rewind {
     }
 
     async fn roll_back(&self, context: &Context, client: &Client) -> Result<Exit, Failure> {
-        let (job, options) = (&self.job, rollback::options_for(self.at.clone())?);
-        rollback::roll_back(
-            client,
-            job,
-            RollbackOptions {
-                dry_run: true,
-                ..options.clone()
-            },
-        )
-        .await?;
+        let (job, mut options) = (&self.job, rollback::options_for(self.at.clone())?);
+        let dry = RollbackOptions {
+            dry_run: true,
+            ..options.clone()
+        };
+        rollback::roll_back(context, client, job, dry).await?;
         self.ask(
             context,
             &format!("Fence all workers of job {job}, and delete their later writes for good"),
         )
         .await?;
-        rollback::show(
-            context,
-            job,
-            rollback::roll_back(client, job, options).await?,
-        )
+        options.consent = consent::for_rollback(self.yes);
+        options.consent.discard = true;
+        let done = rollback::roll_back(context, client, job, options).await?;
+        rollback::show(context, job, done)
     }
 
     async fn ask(&self, context: &Context, question: &str) -> Result<(), Failure> {

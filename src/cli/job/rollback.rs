@@ -5,15 +5,16 @@ use serde::Serialize;
 
 use crate::{
     cli::{
-        line_warnings::discarded_in_words,
+        consent,
         when::{self, At},
     },
     client::{Client, ClientError, RollbackOptions, history::When},
+    codec::wire::checkpoint_id_from_pb,
     console::{
         Context, Exit, Failure, arguments::checkpoint_name, counted, exit::or_what_is_there,
         fields, output::whoami,
     },
-    domain::{JobName, Rejected, RestorePoint, WorkerName},
+    domain::{JobName, Rejected, RestorePoint, WorkerName, rejected::checkpoints_in_words},
     pb,
     quote::quoted,
 };
@@ -26,7 +27,8 @@ Examples:
   dos-cluster job rollback wordcount --worker w1 --allow-empty -o json
 
 Prints the checkpoint, and the rollback epoch for the ids of the next checkpoints. Everything after
-that checkpoint is gone for good. Until a worker is restored, a repeated command changes nothing.
+that checkpoint is gone for good. If that includes confirmed checkpoints, the command asks first,
+and a script must give --yes. Until a worker is restored, a repeated command changes nothing.
 If every host runs this before it starts its worker, give --worker: then all get the same rollback.
 Then run `restore --rollback EPOCH` on each host. A removed job comes back at its recovery line.
 
@@ -50,6 +52,9 @@ pub(super) struct Rollback {
     /// Show what would be done, and change nothing
     #[arg(long)]
     dry_run: bool,
+    /// Do not ask before confirmed checkpoints are discarded
+    #[arg(long, short)]
+    yes: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -73,6 +78,7 @@ impl Rollback {
             failed_rollback_epoch: self.failed_epoch,
             worker: self.worker,
             dry_run: self.dry_run,
+            consent: consent::for_rollback(self.yes),
             ..options_for(self.at)?
         };
         let client = context.client()?;
@@ -82,7 +88,7 @@ impl Rollback {
                 return Err(explain(&client, error).await);
             }
         }
-        let done = roll_back(&client, &self.job, options).await?;
+        let done = roll_back(context, &client, &self.job, options).await?;
         show(context, &self.job, done)
     }
 }
@@ -108,11 +114,19 @@ pub(super) fn options_for(at: At) -> Result<RollbackOptions, Failure> {
 }
 
 pub(super) async fn roll_back(
+    context: &Context,
     client: &Client,
     job: &JobName,
     options: RollbackOptions,
 ) -> Result<pb::RollBackResponse, Failure> {
-    match client.roll_back_job(job, options).await {
+    let request = async |consent| {
+        let options = RollbackOptions {
+            consent,
+            ..options.clone()
+        };
+        client.roll_back_job(job, options).await
+    };
+    match consent::ask_if_needed(context, options.consent, request).await? {
         Ok(done) => Ok(done),
         Err(error) => Err(explain(client, error).await),
     }
@@ -132,8 +146,8 @@ pub(in crate::cli) async fn explain(client: &Client, error: ClientError) -> Fail
 /// Warns if a rollback discards confirmed checkpoints, or changes which workers the job has.
 pub(in crate::cli) fn warn_of_rollback(context: &Context, rollback: &pb::RollBackResponse) {
     let warn = |text: String| context.output.warn(&format!("warning: {text}"));
-    if let Some(line) = rollback.discarded_line {
-        let discarded = discarded_in_words(line, rollback.checkpoint);
+    if let Ok(line) = checkpoint_id_from_pb(rollback.discarded_line) {
+        let discarded = checkpoints_in_words(checkpoint_id_from_pb(rollback.checkpoint).ok(), line);
         warn(format!("the rollback discards {discarded}"));
     }
     if !rollback.retired_workers.is_empty() {

@@ -1,4 +1,5 @@
-//! `dos-cluster job set`: changes a job's retention, size limit and archiving.
+//! `dos-cluster job set`: changes a job's retention, size limit and archiving, and
+//! whether its workers are independent.
 
 use clap::{ArgGroup, Args};
 use indicatif::HumanBytes;
@@ -18,7 +19,7 @@ use crate::{
 
 /// Set a job's retention and its size limit
 #[derive(Debug, Args)]
-#[command(group(ArgGroup::new("kept").required(true).multiple(true).args(["keep_checkpoints", "keep_for", "keep_bytes", "use_defaults", "archive", "max_bytes"])))]
+#[command(group(ArgGroup::new("kept").required(true).multiple(true).args(["keep_checkpoints", "keep_for", "keep_bytes", "use_defaults", "archive", "max_bytes", "independent"])))]
 #[command(after_help = "\
 Examples:
   dos-cluster job set wordcount --keep-checkpoints 10 --keep-for 24h
@@ -67,6 +68,11 @@ pub(super) struct Set {
     /// Which of the job's workers are copied to the servers' --archive
     #[arg(long, value_enum, conflicts_with = "defaults")]
     archive: Option<Archived>,
+    /// The job's workers use no results of each other, so each may be restored at a checkpoint
+    /// alone, and may join with any checkpoint id
+    #[arg(long, value_name = "true|false", conflicts_with = "defaults")]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    independent: Option<bool>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -139,6 +145,12 @@ impl Set {
             client.archive_run_only(job, run_only).await?;
             set["archive"] = archived(run_only).into();
             lines.push(format!("job {job} archives: {}", archived(run_only)));
+        }
+        if let Some((job, is)) = job.zip(self.independent) {
+            client.set_independent(job, is).await?;
+            set["independent"] = is.into();
+            let how = if is { "do not depend" } else { "depend" };
+            lines.push(format!("the workers of job {job} {how} on each other"));
         }
 
         // Without these flags, the job keeps following the default retention.

@@ -1,12 +1,14 @@
 //! `dos-cluster restore --all`.
 
+use std::cell::Cell;
+
 use serde::Serialize;
 
 use super::{Drawn, Restore, Summary, needs_copy, plan, text, utf8_rule, verdict};
 use crate::{
     cli::{
+        consent,
         job::rollback::{explain, warn_of_rollback},
-        line_warnings::Setbacks,
         when::{At, saved_checkpoint},
     },
     client::{Client, Floor, history::When, restore::JobRestoreOptions},
@@ -43,16 +45,22 @@ impl Restore {
             return plan::show_job(context, planned);
         }
 
-        let setbacks = Setbacks::before(client, &job, options.point).await?;
-        let drawn = Drawn::new(&job);
-        let mut rollback = None;
-        let restored =
-            Box::pin(client.roll_back_and_restore(options, &|it| drawn.draw(it), &mut rollback))
+        let rollback = Cell::new(None);
+        let request = async |consent| {
+            let (drawn, mut done) = (Drawn::new(&job), None);
+            let draw = |progress| drawn.draw(progress);
+            let mut options = options.clone();
+            options.consent = consent;
+            let restored = client
+                .roll_back_and_restore(options, &draw, &mut done)
                 .await;
-        drop(drawn);
-        match &rollback {
-            Some(rollback) => warn_of_rollback(context, rollback),
-            None => setbacks.warn(context, client).await,
+            rollback.set(done);
+            restored
+        };
+        let restored = consent::ask_if_needed(context, options.consent, request).await?;
+        let rollback = rollback.into_inner();
+        if let Some(rollback) = &rollback {
+            warn_of_rollback(context, rollback);
         }
         let restored = match restored {
             Ok(restored) => restored,
@@ -97,6 +105,7 @@ impl Restore {
         options.native = self.native;
         options.allow_empty = self.allow_empty;
         options.skip_run_workers = self.skip_run_workers;
+        options.consent = consent::for_rollback(self.yes);
         Ok(options)
     }
 }

@@ -14,10 +14,7 @@ use legacy::Legacy;
 
 use super::when::{self, At};
 use crate::{
-    cli::{
-        line_warnings::{Setbacks, goes_back_alone, warn_of_moving_line, warn_of_planned_setback},
-        worker_name::Named,
-    },
+    cli::{consent, worker_name::Named},
     client::{
         Client,
         history::exact_time,
@@ -67,11 +64,14 @@ The latest state of a worker whose directory is scanned, as in Python, is its ne
 
 Otherwise it first fences the old instance of the worker, which can then write
 nothing more. With --at line or --at ID the journals in the cluster are truncated there, too, so
-that the new instance continues exactly from the restored state. Everything after that, newer
-checkpoints included, is gone for good. Exit code 6 if anything does not verify; 4 if the request
-does not fit what the cluster holds, such as an unknown --worker or --prefix; 1 if files in the
-directory are in the way, or the disk is too small. Until the old instance is fenced, a failure
-leaves it running.
+that the new instance continues exactly from the restored state. Everything after that is gone for
+good. The command asks before it discards checkpoints for an --at ID, and before it kills a program
+that is running under `run`; a script must give --yes. One worker of several cannot go back to a
+checkpoint alone, unless `job set --independent` has allowed it.
+
+Exit code 6 if anything does not verify; 4 if the request does not fit what the cluster holds, such
+as an unknown --worker or --prefix; 1 if files in the directory are in the way, or the disk is too
+small. Until the old instance is fenced, a failure leaves it running.
 
 After `job rollback`, give --rollback with the rollback epoch that it has printed. Such a restore
 discards nothing: it is refused with exit code 4 once the worker has resumed elsewhere.
@@ -147,6 +147,9 @@ pub(super) struct Restore {
     /// Show what would be done, and change nothing
     #[arg(long)]
     dry_run: bool,
+    /// Do not ask before later checkpoints are discarded, or a running program is killed
+    #[arg(long, short)]
+    yes: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -237,26 +240,35 @@ impl Restore {
             return Box::pin(dry_run(context, client, options, rollback_epoch)).await;
         }
 
-        let is_alone = !is_copy && goes_back_alone(client, &worker, point).await;
-        let cut_at = if is_copy { RestorePoint::Latest } else { point };
-        let setbacks = Setbacks::before(client, &worker.job, cut_at).await?;
-        let drawn = Drawn::new(&worker);
-        let draw = |progress| drawn.draw(progress);
+        if !is_copy {
+            consent::require_checking_servers(client, &worker, (point, options.consent)).await?;
+        }
         let earlier = when.map(|when| Earlier {
             when,
             until_unix_ms: None,
             nearest,
         });
-        let restored = match rollback_epoch {
-            Some(epoch) => {
-                let restored = client.restore_after_rollback(options, epoch, &draw);
-                restored.await.map(|it| (it, None))
+        let request = async |consent| {
+            let drawn = Drawn::new(&worker);
+            let draw = |progress| drawn.draw(progress);
+            let options = RestoreOptions {
+                consent,
+                ..options.clone()
+            };
+            match rollback_epoch {
+                Some(epoch) => {
+                    let restored = client.restore_after_rollback(options, epoch, &draw);
+                    restored.await.map(|it| (it, None))
+                }
+                None if is_copy => {
+                    client
+                        .restore_copy(options, (earlier.clone(), &only), &draw)
+                        .await
+                }
+                None => client.restore(options, &draw).await.map(|it| (it, None)),
             }
-            None if is_copy => client.restore_copy(options, (earlier, &only), &draw).await,
-            None => client.restore(options, &draw).await.map(|it| (it, None)),
         };
-        drop(drawn);
-        setbacks.warn(context, client).await;
+        let restored = consent::ask_if_needed(context, options.consent, request).await?;
 
         let (report, located) = match restored {
             Ok(restored) => restored,
@@ -264,9 +276,6 @@ impl Restore {
         };
         if let Some(warning) = located.as_ref().and_then(|it| it.warning()) {
             context.output.warn(&warning);
-        }
-        if let Some(line) = report.checkpoint.filter(|_| is_alone) {
-            warn_of_moving_line(context, &worker, line);
         }
         let summary = Summary {
             at_unix_ms: located.map(|it| it.unix_ms),
@@ -305,6 +314,7 @@ impl Restore {
             prefix: self.prefix,
             native: self.native,
             endpoint,
+            consent: consent::for_takeover(self.yes),
             ..RestoreOptions::new(worker.clone(), self.to, by)
         })
     }
@@ -325,7 +335,7 @@ async fn dry_run(
         Err(error) => return Err(or_what_is_there(client, error).await),
     };
     if let Some(to) = planned.checkpoint {
-        warn_of_planned_setback(context, client, &worker, to).await?;
+        consent::warn_in_dry_run(context, client, &worker, to).await?;
     }
     plan::show(context, &worker, planned)
 }

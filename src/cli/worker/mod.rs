@@ -13,10 +13,11 @@ use clap::{Args, Subcommand};
 use indicatif::HumanBytes;
 use serde::Serialize;
 
-use super::line_warnings::{self, Setbacks};
+use super::consent;
 use super::removal::{RemovalArguments, ask, kept_in_words, remove};
 use crate::{
     client::{Client, Effect, Floor, TakeoverOptions},
+    codec::wire::checkpoint_id_from_pb,
     console::{
         Column, Context, Exit, Failure, Progress,
         arguments::{self, FloorArguments, checkpoint_name, worker_name},
@@ -26,7 +27,7 @@ use crate::{
         output::whoami,
         table,
     },
-    domain::{Epoch, JobName, RestorePoint, WorkerRef},
+    domain::{Epoch, JobName, RestorePoint, WorkerRef, rejected::checkpoints_in_words},
     pb,
 };
 use control::Action;
@@ -137,6 +138,9 @@ Examples:
         #[arg(long = "endpoint", value_name = "ROLE=HOST:PORT")]
         #[arg(value_parser = arguments::role_and_address)]
         addresses: Vec<(String, String)>,
+        /// Do not ask before later checkpoints are discarded, or a running program is killed
+        #[arg(long, short)]
+        yes: bool,
     },
     /// Remove a worker from its job, so that the recovery line no longer waits for it
     ///
@@ -190,6 +194,7 @@ impl Worker {
                 expect_epoch,
                 by,
                 addresses,
+                yes,
             } => {
                 let endpoint = if addresses.is_empty() {
                     None
@@ -201,6 +206,7 @@ impl Worker {
                     point: at,
                     by: by.unwrap_or_else(|| whoami("dos-cluster worker takeover")),
                     endpoint,
+                    consent: consent::for_takeover(yes),
                 };
                 takeover(context, &worker, options).await
             }
@@ -254,13 +260,16 @@ async fn takeover(
     let client = context.client()?;
     let point = options.point;
     client.refuse_lone_cut(worker, point).await?;
-    let is_alone = line_warnings::goes_back_alone(&client, worker, point).await;
-    let setbacks = Setbacks::before(&client, &worker.job, point).await?;
-    let progress = Progress::spinner(format!("take {worker} over"));
-    let taken = client.takeover_with(worker, options).await;
-    drop(progress);
-    setbacks.warn(context, &client).await;
-    let taken = match taken {
+    consent::require_checking_servers(&client, worker, (point, options.consent)).await?;
+    let request = async |consent| {
+        let _progress = Progress::spinner(format!("take {worker} over"));
+        let options = TakeoverOptions {
+            consent,
+            ..options.clone()
+        };
+        client.takeover_with(worker, options).await
+    };
+    let taken = match consent::ask_if_needed(context, options.consent, request).await? {
         Ok(taken) => taken,
         Err(error) => {
             let failure = or_what_is_there(&client, error).await;
@@ -274,9 +283,6 @@ async fn takeover(
             return Err(failure.try_next(step));
         }
     };
-    if let Some(line) = taken.checkpoint.filter(|_| is_alone) {
-        line_warnings::warn_of_moving_line(context, worker, line);
-    }
 
     let taken = TakenOver {
         worker: worker.to_string(),
@@ -351,12 +357,11 @@ async fn rm(
         HumanBytes(stat.bytes)
     );
     if removal.now
-        && let Some(line) = stat.part_of_line
+        && let Ok(line) = checkpoint_id_from_pb(stat.part_of_line)
     {
         context.output.warn(&format!(
-            "warning: the recovery line {} includes {worker}, so {} lose that worker's state",
-            checkpoint_name(line),
-            line_warnings::discarded_in_words(line, None)
+            "warning: the recovery line {line} includes {worker}, so {} lose that worker's state",
+            checkpoints_in_words(None, line)
         ));
     }
     ask(context, &format!("worker {worker}"), &name, &lost, removal).await?;

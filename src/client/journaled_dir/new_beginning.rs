@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     client::{
-        AppendOptions, AppendStream, Client, ClientError, Floor, WorkerIdentity,
+        AppendOptions, AppendStream, Client, ClientError, Floor, TakeoverOptions, WorkerIdentity,
         files::sync_dir,
         identity::{self, ADOPT_FILE, Provenance, SENDING_FILE},
         local_journal::{Beginning, MadeFiles, RESTORE, Segments, open_local, settle},
@@ -216,7 +216,7 @@ impl Place<'_> {
             Some(epoch) => epoch,
             None => client.open_worker(worker, None).await?.0,
         };
-        // A rollback that the cluster has lost is repeated: the worker uses the ids of the dropped checkpoints again.
+        // A rollback that the cluster has lost is repeated, because the files lack the dropped checkpoints.
         let point = match provenance.rolled_back {
             Some((since, id)) if epoch < since && found.checkpoints.contains(&id) => {
                 RestorePoint::Checkpoint(id)
@@ -225,7 +225,8 @@ impl Place<'_> {
         };
         epoch = found.reopened_as.unwrap_or(epoch);
         loop {
-            epoch = client.takeover(worker, Some(epoch), point, by).await?.epoch;
+            let takeover = TakeoverOptions::repeated(epoch, point, by);
+            epoch = client.takeover_with(worker, takeover).await?.epoch;
             if epoch > held || held.0 - epoch.0 >= TAKEOVERS_MAX {
                 return Ok(epoch);
             }

@@ -178,6 +178,7 @@ impl Claim {
         let runner = Runner {
             id: Runner::marked_id(rng::u64()),
             lease_ms: time::millis(Pace::default().lease(lease) + grace),
+            sends_consent: true,
             ..Runner::default()
         };
         Self {

@@ -7,7 +7,7 @@ use super::{
     strategy::{Found, Goal},
 };
 use crate::{
-    client::{Client, ClientError, Floor, identity::Provenance},
+    client::{Client, ClientError, Consent, Floor, identity::Provenance},
     codec::wire::{checkpoint_id_from_pb, checkpoint_id_to_pb},
     domain::{CheckpointId, WorkerRef},
     pb,
@@ -17,9 +17,10 @@ impl Client {
     /// Makes the directory that a restore would have made at the time of the backup.
     pub(crate) async fn restore_from_backup(
         &self,
-        options: RestoreOptions,
+        mut options: RestoreOptions,
         made_at_unix_ms: u64,
     ) -> Result<RestoreReport, ClientError> {
+        options.consent = Consent::ALL;
         let restore = Restore::new(self, options, &|_| {}).await?;
         let found = Found::find(self, &restore.options, Goal::Worker).await?;
         if found.is_volume() {

@@ -16,7 +16,7 @@ use super::{
     volume::Volume,
 };
 use crate::{
-    client::{Client, ClientError, Floor, RollbackOptions},
+    client::{Client, ClientError, Consent, Floor, RollbackOptions},
     codec::wire,
     domain::{ClusterVersion, Epoch, JobName, Offset, RestorePoint, WorkerName, WorkerRef},
     env::tls::Role,
@@ -51,6 +51,8 @@ pub struct JobRestoreOptions {
     pub allow_empty: bool,
     /// Leave out the job's workers of `dos-cluster run`. Without this, a job that has one is refused.
     pub skip_run_workers: bool,
+    /// As in [`RollbackOptions::consent`].
+    pub consent: Consent,
 }
 
 impl JobRestoreOptions {
@@ -70,6 +72,7 @@ impl JobRestoreOptions {
             by: by.into(),
             allow_empty: false,
             skip_run_workers: false,
+            consent: Consent::default(),
         }
     }
 
@@ -81,6 +84,7 @@ impl JobRestoreOptions {
             },
             savepoint: self.savepoint.clone(),
             allow_empty: self.allow_empty,
+            consent: self.consent,
             by: self.by.clone(),
             ..RollbackOptions::default()
         }
@@ -112,6 +116,11 @@ impl JobRestoreOptions {
             map: self.map.clone(),
             prefix: self.prefix.clone(),
             native: self.native,
+            // The job's other workers go back too.
+            consent: Consent {
+                alone: true,
+                ..self.consent
+            },
             ..RestoreOptions::new(worker.clone(), &self.to, &self.by)
         }
     }
@@ -299,6 +308,8 @@ impl Client {
         if is_at_removed_line {
             let common = removal::newest_of_all(self, job, &workers).await?;
             options.point = RestorePoint::Checkpoint(common);
+            // The servers do not know that this checkpoint was the job's recovery line.
+            options.consent.discard = true;
         }
         options
             .refuse_removed_workers(self, &listed, &workers)

@@ -6,7 +6,7 @@ use tokio::sync::watch;
 
 use super::{PlannedJournal, strategy::Found, takeover};
 use crate::{
-    client::{Client, ClientError, Floor, leader},
+    client::{Client, ClientError, Consent, Floor, leader},
     codec::wire::journal_from_pb,
     domain::{
         Addresses, JournalId, JournalName, NodeId, Offset, RestorePoint, TakenOver, WorkerRef,
@@ -42,6 +42,8 @@ pub struct RestoreOptions {
     /// The addresses of a legacy worker's new incarnation, in the roles `control` and `data`: they are written to its address
     /// files, and set by the takeover. Refused for any other worker.
     pub endpoint: Option<Addresses>,
+    /// What the takeover may discard or kill.
+    pub consent: Consent,
     /// Who takes over; the fenced incarnation is told.
     pub by: String,
     /// Bytes fetched in one piece; at least 64 KiB are used.
@@ -64,6 +66,7 @@ impl RestoreOptions {
             prefix: None,
             native: false,
             endpoint: None,
+            consent: Consent::default(),
             by: by.into(),
             range_bytes: 4 << 20,
             ranges_at_once: 8,

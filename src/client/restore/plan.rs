@@ -128,10 +128,19 @@ impl Client {
         })
     }
 
+    /// The recovery line that includes the worker. A removed job of the same name has its own.
     async fn line_now(&self, worker: &WorkerRef) -> Result<CheckpointId, ClientError> {
-        let answer = self.line(&worker.job, Floor::Linearizable).await?;
-        if let Ok(line) = wire::checkpoint_id_from_pb(answer.line.or(answer.removed_line)) {
+        let own = self.stat_worker(worker).await?.map(|it| it.part_of_line);
+        if let Ok(line) = wire::checkpoint_id_from_pb(own.flatten()) {
             return Ok(line);
+        }
+        let answer = self.line(&worker.job, Floor::Linearizable).await?;
+        if answer.line.or(answer.removed_line).is_some() {
+            let worker = worker.clone();
+            return Err(rejected(match own {
+                Some(_) => Rejected::NotInLine { worker },
+                None => Rejected::UnknownWorker { worker },
+            }));
         }
         let all = answer.workers.iter().all(|worker| worker.newest.is_some());
         let late = answer

@@ -2,7 +2,7 @@
 //! is refused.
 
 use super::{
-    super::{Client, ClientError, Effect, Floor, TakeoverOptions},
+    super::{Client, ClientError, Consent, Effect, Floor, TakeoverOptions},
     options::RestoreOptions,
     plan::rejected,
     suggest::suggest_known,
@@ -34,6 +34,10 @@ pub(in crate::client) async fn take_over(
 ) -> Result<TakenOver, ClientError> {
     let (worker, by) = (&options.worker, &options.by);
     let (mut epoch, _) = current_for(client, worker, runner).await?;
+    let consent = Consent {
+        fence_primary: options.consent.fence_primary || runner.is_some(),
+        ..options.consent
+    };
     let mut unanswered = None;
     let mut attempts = 0;
     let error = loop {
@@ -42,6 +46,7 @@ pub(in crate::client) async fn take_over(
             point: options.point,
             by: by.clone(),
             endpoint: options.endpoint.clone(),
+            consent,
         };
         let taken = match rollback_epoch {
             Some(it) => Box::pin(client.join_rollback(worker, it, takeover)).await,
@@ -162,9 +167,8 @@ pub(in crate::client) async fn cut(
         if now != taken.epoch && successor != by {
             return Err(error);
         }
-        let again = client
-            .takeover(&journal.owner, Some(now), RestorePoint::Latest, by)
-            .await?;
+        let again = TakeoverOptions::repeated(now, RestorePoint::Latest, by);
+        let again = client.takeover_with(&journal.owner, again).await?;
         taken.epoch = again.epoch;
         taken.log_index = again.log_index;
         take_in(taken, again);

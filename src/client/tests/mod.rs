@@ -42,6 +42,7 @@ fn foreign_takeover(worker: &WorkerRef) -> Command {
         by: "someone else".into(),
         at_unix_ms: 0,
         endpoint: None,
+        consent: None,
     })
 }
 

@@ -74,6 +74,7 @@ fn takeover(point: RestorePoint) -> Command {
         by: "somebody".to_owned(),
         at_unix_ms: 1_700_000_000_000,
         endpoint: Some(addresses()),
+        consent: None,
     })
 }
 

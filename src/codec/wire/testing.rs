@@ -123,9 +123,15 @@ fn takeover() -> impl Strategy<Value = Takeover> {
         any::<String>(),
         number(),
         option::of(addresses()),
+        option::of(any::<[bool; 3]>()),
     );
     parts.prop_map(
-        |(worker, expected_epoch, point, by, at_unix_ms, endpoint)| Takeover {
+        |(worker, expected_epoch, point, by, at_unix_ms, endpoint, consent)| Takeover {
+            consent: consent.map(|[discard, alone, fence_primary]| crate::domain::Consent {
+                discard,
+                alone,
+                fence_primary,
+            }),
             worker,
             expected_epoch,
             point,
@@ -175,9 +181,17 @@ fn set_endpoint() -> impl Strategy<Value = SetEndpoint> {
 
 fn commit() -> impl Strategy<Value = CommitCheckpoint> {
     let offsets = btree_map(journal_name(), offset(), 0..4);
-    let parts = (worker(), epoch(), checkpoint_id(), offsets, number());
+    let parts = (
+        worker(),
+        epoch(),
+        checkpoint_id(),
+        offsets,
+        number(),
+        any::<bool>(),
+    );
     parts.prop_map(
-        |(worker, epoch, id, offsets, at_unix_ms)| CommitCheckpoint {
+        |(worker, epoch, id, offsets, at_unix_ms, is_complete)| CommitCheckpoint {
+            is_complete,
             worker,
             epoch,
             id,
@@ -412,12 +426,63 @@ fn rejected_by_checkpoint() -> impl Strategy<Value = Rejected> {
     prop_oneof![beyond, not_newer, unknown, cut]
 }
 
+fn rejected_by_job() -> impl Strategy<Value = Rejected> {
+    let ids = (
+        checkpoint_id(),
+        checkpoint_id(),
+        option::of(checkpoint_id()),
+    );
+    (worker(), ids, number(), number()).prop_flat_map(|(it, (id, other, known), one, two)| {
+        let (worker, job) = (|| it.clone(), || it.job.clone());
+        select(vec![
+            Rejected::DiscardsCheckpoints {
+                job: job(),
+                after: known,
+                newest: id,
+            },
+            Rejected::RolledBackAlone {
+                worker: worker(),
+                id,
+            },
+            Rejected::LacksDeletedWorkers {
+                job: job(),
+                id,
+                deleted: one,
+            },
+            Rejected::ProgramRuns {
+                worker: worker(),
+                host: "h".into(),
+                revision: one,
+                lease_ms: two,
+            },
+            Rejected::NotInLine { worker: worker() },
+            Rejected::OfRemovedJob { worker: worker() },
+            Rejected::CheckpointBeforeLine {
+                worker: worker(),
+                id,
+                line: other,
+            },
+            Rejected::CheckpointDiscarded {
+                worker: worker(),
+                id,
+                newest: other,
+            },
+            Rejected::MayLackWrites {
+                worker: worker(),
+                id,
+                known,
+            },
+        ])
+    })
+}
+
 /// Any rejection.
 pub(in crate::codec) fn rejected() -> impl Strategy<Value = Rejected> {
     prop_oneof![
         7 => rejected_by_name(),
         8 => rejected_by_number(),
         4 => rejected_by_checkpoint(),
+        9 => rejected_by_job(),
     ]
 }
 

@@ -11,7 +11,7 @@ use crate::{
     pb::{self, RewindStep, change_job::Step},
 };
 
-/// Rolls a job back, changes its savepoints, or takes a step of its rewind.
+/// Rolls a job back, changes its savepoints or a setting, or takes a step of its rewind.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ChangeJob {
@@ -31,6 +31,7 @@ enum Plan {
     Stop(JobRewind),
     Start(JobRewind),
     ArchiveRunOnly(bool),
+    Independent(bool),
     Retire,
 }
 
@@ -68,6 +69,9 @@ impl State {
             Some(Plan::ArchiveRunOnly(only)) => {
                 self.change_recovery(job, changes, |it| it.archives_run_only = only);
             }
+            Some(Plan::Independent(is)) => {
+                self.change_recovery(job, changes, |it| it.is_independent = is);
+            }
         }
         Ok(Decision::Recorded)
     }
@@ -83,10 +87,11 @@ impl State {
         let ChangeJob { job, id, .. } = it;
         self.job_checkpoints(job)?;
         Ok(match &it.step {
-            Step::RollBack(target) => Some(Plan::RollBack(
-                self.plan_rollback(job, target)?,
-                target.worker.clone(),
-            )),
+            Step::RollBack(target) => {
+                let plan = self.plan_rollback(job, target)?;
+                self.check_rollback(job, &plan, target.consent.unwrap_or_default().into())?;
+                Some(Plan::RollBack(plan, target.worker.clone()))
+            }
             Step::AddSavepoint(name) => self
                 .plan_savepoint(job, name, (*id, it.at_unix_ms))?
                 .map(Plan::Add),
@@ -107,7 +112,12 @@ impl State {
                     ));
                 }
             },
-            Step::Retire(retires) => retires.then_some(Plan::Retire),
+            Step::Retire(false) => None,
+            Step::Retire(true) => {
+                self.check_removal(job)?;
+                Some(Plan::Retire)
+            }
+            Step::Independent(is) => Some(Plan::Independent(*is)),
             Step::ArchiveRunOnly(only) => Some(Plan::ArchiveRunOnly(*only)),
         })
     }

@@ -98,6 +98,8 @@ impl ChangeLease {
         let runner = Runner {
             host: bounded(&self.runner.host),
             caught_up: self.runner.caught_up && !is_outdated,
+            // Members of 0.6.0 do not store it, and all members must have the same state.
+            sends_consent: self.runner.sends_consent && version >= ClusterVersion::CONSENT,
             ..self.runner.clone()
         };
         let holder = lease.holder.as_ref();

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use super::Outcome;
 use crate::{
     domain::{
-        Checkpoint, CheckpointId, Epoch, JournalName, Offset, Rejected, State, StoreChange,
-        WorkerRef,
+        Checkpoint, CheckpointId, Epoch, JournalKind, JournalName, Offset, Rejected, State,
+        StoreChange, Worker, WorkerRef,
         wire::{
             CodecError, checkpoint_id_from_pb, checkpoint_id_to_pb, journal_name_from_pb,
             worker_from_pb, worker_to_pb,
@@ -28,6 +28,8 @@ pub struct CommitCheckpoint {
     pub offsets: BTreeMap<JournalName, Offset>,
     /// The proposer's wall clock, in milliseconds since 1970.
     pub at_unix_ms: u64,
+    /// The worker has outlived a lost cluster, and has written again whatever this cluster lacked.
+    pub is_complete: bool,
 }
 
 impl State {
@@ -75,11 +77,33 @@ impl State {
             at_unix_ms: commit.at_unix_ms,
             found: false,
         };
+        if self.needs_consent() {
+            self.check_same_run(worker, &checkpoint, commit.is_complete)?;
+        }
         let owner = worker.id;
         self.rejoin(owner, changes);
         self.note_writing(owner, changes);
         self.add_checkpoint(owner, checkpoint, changes);
         Ok(Outcome::CheckpointCommitted { log_index })
+    }
+
+    /// Refuses a new checkpoint that would not be one state of one run of the job.
+    fn check_same_run(
+        &self,
+        worker: &Worker,
+        checkpoint: &Checkpoint,
+        is_complete: bool,
+    ) -> Result<(), Rejected> {
+        self.check_return(worker)?;
+        self.check_not_spent(worker, checkpoint.id)?;
+        self.check_not_before_line(worker, checkpoint.id)?;
+
+        // The writer of an ops journal sends its files again if the cluster lacks some of their records.
+        let mut covered = checkpoint.offsets.keys();
+        match !is_complete && covered.any(|it| self.journals[it].kind == JournalKind::Raw) {
+            true => self.check_no_gap(worker, checkpoint.id),
+            false => Ok(()),
+        }
     }
 }
 
@@ -95,6 +119,7 @@ impl From<CommitCheckpoint> for pb::CommitCheckpoint {
             id: Some(checkpoint_id_to_pb(commit.id)),
             offsets: commit.offsets.into_iter().map(named).collect(),
             at_unix_ms: commit.at_unix_ms,
+            is_complete: commit.is_complete,
         }
     }
 }
@@ -120,6 +145,7 @@ impl TryFrom<pb::CommitCheckpoint> for CommitCheckpoint {
             id: checkpoint_id_from_pb(commit.id)?,
             offsets,
             at_unix_ms: commit.at_unix_ms,
+            is_complete: commit.is_complete,
         })
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{Decision, Outcome, RestorePoint, Takeover};
 use crate::{
-    domain::{Addresses, Epoch, Rejected, State, StoreChange, WorkerRef, wire::message},
+    domain::{Addresses, Consent, Epoch, Rejected, State, StoreChange, WorkerRef, wire::message},
     pb,
 };
 
@@ -40,6 +40,7 @@ impl State {
             by: it.by.clone(),
             at_unix_ms: it.at_unix_ms,
             endpoint: it.endpoint.clone(),
+            consent: Some(Consent::ALL),
         };
         let taken = self.take_over(log_index, &takeover, changes)?;
         self.note_joined(id, changes);

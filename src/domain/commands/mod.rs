@@ -112,6 +112,7 @@ macro_rules! commands {
             #[must_use]
             pub fn since(&self) -> ClusterVersion {
                 match self {
+                    Self::ChangeJob(ChangeJob { step: pb::change_job::Step::Independent(_), .. }) => ClusterVersion::CONSENT,
                     $(Self::$variant(_) => ClusterVersion::$version,)*
                     Self::AllocateNode => ClusterVersion::FIRST,
                 }

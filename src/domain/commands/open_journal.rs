@@ -47,6 +47,7 @@ impl State {
     ) -> Result<Outcome, Rejected> {
         let worker = self.worker(&open.journal.owner)?;
         self.fence_open(worker, open)?;
+        self.check_return(worker)?;
         let known = worker.journals.get(&open.journal.journal);
         let mut journal = match known {
             Some(id) => self.journals[id].clone(),

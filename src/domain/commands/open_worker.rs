@@ -38,6 +38,7 @@ impl State {
             if let Some(held) = open.epoch {
                 worker.fence(held)?;
             }
+            self.check_return(worker)?;
             let id = worker.id;
             if open.epoch.is_none() {
                 self.reopen_survivor(id, changes);

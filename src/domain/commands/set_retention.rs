@@ -110,10 +110,10 @@ mod tests {
         assert_eq!(bench.checkpoints("j/a"), [19, 20, 21]);
         // Who waits for another worker keeps all from the line on.
         bench.open_worker("j/b");
-        bench.accept(&commit("j/b", 1, 20, &[]));
+        bench.accept(&commit("j/b", 1, 21, &[]));
         bench.accept(&set(0));
         (22..40).for_each(|number| drop(bench.accept(&commit("j/a", 1, number, &[]))));
-        assert_eq!(bench.checkpoints("j/a"), (20..40).collect::<Vec<_>>());
+        assert_eq!(bench.checkpoints("j/a"), (21..40).collect::<Vec<_>>());
     }
 
     #[test]

@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Outcome, set_endpoint::bounded};
 use crate::{
     domain::{
-        Addresses, Checkpoint, CheckpointId, Endpoint, Epoch, JournalId, JournalKind, JournalName,
-        Offset, Rejected, State, StoreChange, TakeoverInfo, Worker, WorkerId, WorkerRef,
+        Addresses, Checkpoint, CheckpointId, Consent, Endpoint, Epoch, JournalId, JournalKind,
+        JournalName, Offset, Rejected, State, StoreChange, TakeoverInfo, Worker, WorkerId,
+        WorkerRef,
         wire::{
             CodecError, addresses_from_pb, addresses_to_pb, checkpoint_id_from_pb,
             checkpoint_id_to_pb, endpoint_from_pb, endpoint_to_pb, journal_name_from_pb,
@@ -23,7 +24,7 @@ pub enum RestorePoint {
     /// Everything durable. Cuts only what would keep a legacy worker from restarting: a torn last entry of its event log or ops
     /// journal, and a checkpoint that one of the two lacks.
     Latest,
-    /// The recovery line of the job, computed when the command is applied.
+    /// The recovery line that includes the worker, computed when the command is applied.
     Line,
     /// A checkpoint of the worker.
     Checkpoint(CheckpointId),
@@ -44,6 +45,8 @@ pub struct Takeover {
     pub at_unix_ms: u64,
     /// The addresses of the new incarnation, which get a new generation; `None` leaves the known ones.
     pub endpoint: Option<Addresses>,
+    /// `None` in a request of release 0.6.0, which knows no consent.
+    pub consent: Option<Consent>,
 }
 
 /// The result of a takeover.
@@ -77,6 +80,7 @@ impl State {
         let id = worker.id;
         let before = self.tails(id);
         let point = self.checkpoint_at(worker, takeover.point)?.cloned();
+        self.check_takeover(worker, takeover, point.as_ref())?;
         let newest = worker.newest_checkpoint().map(|it| it.id);
         let is_rolled_back = point
             .as_ref()
@@ -84,6 +88,7 @@ impl State {
 
         self.return_job_of(id, changes);
         if let Some(point) = &point {
+            self.spend_ids(&takeover.worker.job, (vec![id], Some(point.id)), changes);
             self.roll_back(id, point, changes);
             if !is_rolled_back {
                 self.note_lone_rollback(id, (point.id, newest), log_index, changes);
@@ -101,6 +106,10 @@ impl State {
             log_index,
         };
         let mut journals = self.fence_worker(id, info, changes);
+        // Otherwise a repetition of this takeover would count as a rollback of one worker alone.
+        if is_rolled_back && self.needs_consent() {
+            self.note_joined(id, changes);
+        }
         let worker = &self.workers[&id];
         if let Some(point) = &point {
             journals.retain(|_, (journal, ..)| !self.is_only_saved(worker, *journal, point));
@@ -164,6 +173,14 @@ impl State {
     ) -> Result<Option<&'a Checkpoint>, Rejected> {
         let id = match point {
             RestorePoint::Latest => return Ok(None),
+            RestorePoint::Line if self.needs_consent() => match self.line_with(worker) {
+                Some(line) => line,
+                None => {
+                    self.line(&worker.name.job)?;
+                    let worker = worker.name.clone();
+                    return Err(Rejected::NotInLine { worker });
+                }
+            },
             RestorePoint::Line => {
                 let own = self
                     .removed_line_of(worker)
@@ -259,6 +276,7 @@ impl From<Takeover> for pb::Takeover {
             by: takeover.by,
             at_unix_ms: takeover.at_unix_ms,
             endpoint: takeover.endpoint.as_ref().map(addresses_to_pb),
+            consent: takeover.consent.map(Into::into),
         }
     }
 }
@@ -285,6 +303,7 @@ impl TryFrom<pb::Takeover> for Takeover {
                 .endpoint
                 .map(|addresses| addresses_from_pb(Some(addresses)))
                 .transpose()?,
+            consent: takeover.consent.map(Into::into),
         })
     }
 }
@@ -496,6 +515,7 @@ mod tests {
                 by: "mover".to_owned(),
                 at_unix_ms: 9,
                 endpoint: Some(addresses(2)),
+                consent: None,
             })
         };
         bench.refuse(&moves(1));
@@ -549,6 +569,7 @@ mod tests {
             by: format!("x{}", "€".repeat(100)),
             at_unix_ms: 1,
             endpoint: None,
+            consent: None,
         }));
         let worker = bench.state.worker(&"j/a".parse().unwrap()).unwrap();
         let kept = &worker.succession.by;

@@ -463,6 +463,7 @@ mod tests {
                     5 => it.change(change_job::Step::RemoveSavepoint(name)),
                     6 => it.change(change_job::Step::RollBack(pb::RollbackTarget {
                         savepoint: (nth > 0).then_some(name),
+                        consent: Some(Consent::ALL.into()),
                         ..Default::default()
                     })),
                     7 => it.begin_fold(),

@@ -2,7 +2,8 @@
 //!
 //! A complete checkpoint includes the work of all earlier ones, unless a rollback lies between
 //! them. So a rollback discards the ids after its target, up to the first id that is made
-//! afterwards. An application may make a discarded id again, and the id then means the new one.
+//! afterwards. Wallaroo's workers make discarded ids again, and so could all workers before version
+//! 18 of the cluster. The id then means the new checkpoint.
 
 use super::{Recovery, has, insert};
 use crate::{
@@ -193,12 +194,17 @@ impl State {
         let mut discards = recovery.discards.iter();
         let line = self.line_id(job).filter(|line| *line >= id);
 
-        // Until the job has passed the id or left its epoch, the id may be made again.
+        // Until the job has passed the id or left its epoch, the id may be made again, unless it is spent.
+        let is_spent = || {
+            let mut workers = self.roster_of(job);
+            workers.any(|it| Some(id) <= recovery.spent_up_to(it.id))
+        };
         let mut covering = discards
             .clone()
             .filter(|it| it.after < Some(id) && Some(id) < it.end());
         let is_discarded = covering.clone().any(|it| {
-            !it.is_uncertain && (line.is_some() || Some(id) < it.resumed_at.map(first_of_epoch))
+            !it.is_uncertain
+                && (line.is_some() || Some(id) < it.resumed_at.map(first_of_epoch) || is_spent())
         });
         match line {
             Some(line) if line == id => Verdict::Confirmed,
@@ -231,52 +237,17 @@ impl State {
         last.map(|it| (it.log_index, it.resumed_at))
     }
 
-    /// Warns of a new checkpoint that does not fit those of the job's other workers.
-    pub(crate) fn commit_warning(
-        &self,
-        name: &crate::domain::WorkerRef,
-        id: CheckpointId,
-    ) -> Option<String> {
-        let (job, worker) = (&name.job, self.worker(name).ok()?);
-        let (recovery, line) = (self.recovery(job), self.line_id(job));
-        if self.line_waits_for(worker) && self.moves_line_back(worker, id) {
-            return Some(format!(
-                "the recovery line goes back from {} to {id}, because {name} has joined late; open all \
-                 workers before the job's first checkpoint",
-                line?
-            ));
-        }
-
-        if let Some(warning) = self.survivor_warning(worker, id) {
-            return Some(warning);
-        }
-
-        let newest = self.jobs[job]
-            .checkpoints
-            .newest()
-            .filter(|it| Some(*it) > line);
-        if let Some(other) = newest.filter(|it| it.rollback_epoch != id.rollback_epoch)
-            && recovery.rollback.iter().any(|it| it.checkpoint == line)
-        {
-            return Some(format!(
+    /// Warns of a new checkpoint that the job's other workers will not make.
+    pub(crate) fn commit_warning(&self, job: &JobName, id: CheckpointId) -> Option<String> {
+        let (rollback, line) = (self.recovery(job).rollback.as_ref()?, self.line_id(job));
+        let other = self.jobs[job].checkpoints.newest()?;
+        let differs = Some(other) > line && other.rollback_epoch != id.rollback_epoch;
+        (differs && rollback.checkpoint == line).then(|| {
+            format!(
                 "checkpoint {id} has another rollback epoch than the job's checkpoint {other}, so \
                  the recovery line cannot move; run `dos-cluster job rollback` again"
-            ));
-        }
-
-        let mut discards = recovery.discards.iter();
-        let lone = discards
-            .rfind(|it| has(&it.workers, worker.id) && it.is_shortened_by(worker.id, id))?;
-        let other = self.roster_of(job).find(|other| {
-            let made = other.checkpoints.get(&id);
-            made.is_some_and(|it| it.log_index < lone.log_index)
-        })?;
-        Some(format!(
-            "checkpoint {id} mixes two runs: {} made it before {name} was rolled back alone. If \
-             the two workers depend on each other, use `dos-cluster job rollback` with an earlier \
-             --at",
-            other.name
-        ))
+            )
+        })
     }
 }
 

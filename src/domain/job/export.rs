@@ -126,6 +126,7 @@ impl Recovery {
             lists.push(&mut removal.workers);
         }
         lists.extend(self.discards.iter_mut().map(|it| &mut it.workers));
+        lists.extend(self.spent.iter_mut().map(|it| &mut it.workers));
         lists.extend(self.savepoints.iter_mut().map(|it| &mut it.workers));
         if let Some(it) = &mut self.rollback {
             lists.extend([

@@ -3,6 +3,8 @@
 //! ```text
 //! rosters      which workers a complete checkpoint consists of
 //! discards     which checkpoints were rolled back, and must never be confirmed
+//! spent        the discarded ids, which no worker may use again
+//! consent      what a takeover or a rollback may do only on request
 //! rollback     returns all workers with checkpoints to one checkpoint
 //! fenced       the workers that the last rollback has fenced, until they write again
 //! setbacks     when the recovery line has gone back
@@ -19,6 +21,7 @@
 //!
 //! A job gets its [`Recovery`] record when it first needs one. A usual checkpoint changes no record here.
 
+mod consent;
 mod discards;
 #[cfg(feature = "cli")]
 mod export;
@@ -32,6 +35,7 @@ mod savepoints;
 mod setbacks;
 #[cfg(feature = "server")]
 pub(crate) mod space;
+mod spent;
 mod survivors;
 #[cfg(test)]
 #[cfg(feature = "server")]
@@ -40,6 +44,7 @@ mod times;
 
 use std::sync::LazyLock;
 
+pub use consent::Consent;
 #[cfg(feature = "server")]
 pub(crate) use discards::Verdict;
 #[cfg(feature = "cli")]
@@ -48,7 +53,7 @@ pub(crate) use survivors::{ClusterRestore, Survivor};
 pub(crate) use {
     discards::Discard, fenced::FencedWorker, partial_rewinds::PartialRewind, removal::Removal,
     rewind::JobRewind, rollback::Rollback, rosters::Roster, savepoints::Savepoint,
-    setbacks::LineSetback,
+    setbacks::LineSetback, spent::SpentIds,
 };
 
 use super::{
@@ -66,6 +71,9 @@ pub(crate) struct Recovery {
     discards: Vec<Discard>,
     /// Discards of checkpoints before this one were dropped from the list.
     forgotten_before: Option<CheckpointId>,
+    spent: Vec<SpentIds>,
+    /// The user has said that the workers do not depend on each other.
+    pub(crate) is_independent: bool,
     /// The last rollback of the whole job.
     pub(crate) rollback: Option<Rollback>,
     /// Sorted by name.
@@ -118,6 +126,11 @@ impl State {
 
     pub(crate) fn records_rollbacks(&self) -> bool {
         self.version() >= ClusterVersion::ROLLBACKS
+    }
+
+    /// Whether the servers refuse requests that lose checkpoints unasked, or that mix two runs.
+    pub(crate) fn needs_consent(&self) -> bool {
+        self.version() >= ClusterVersion::CONSENT
     }
 
     /// A job's record, or an empty one.
@@ -204,5 +217,5 @@ fn insert(workers: &mut Vec<WorkerId>, worker: WorkerId) {
 message! { Recovery = pb::StoredRecovery {
     rosters, discards, forgotten_before, rollback, left_out, savepoints, rewind, is_removed,
     has_lost_line, archives_run_only, appended_unix_s, removed_line, removals,
-    fenced, setbacks, reopened_line, cluster_restore, partial_rewinds
+    fenced, setbacks, reopened_line, cluster_restore, partial_rewinds, spent, is_independent
 } }

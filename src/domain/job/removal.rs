@@ -3,12 +3,14 @@
 //! A removal retires all workers, and sets the job's rosters aside. That ends the recovery line, so
 //! that new workers can take the job's name. The removed job comes back as a whole: by a rollback,
 //! or as soon as one of its workers is opened or restored. A single worker would otherwise
-//! complete checkpoints that lack the state of the others.
+//! complete checkpoints that lack the state of the others. Once new workers have taken the name,
+//! only a rollback brings the removed job back.
 
 use super::{Recovery, Roster, has, sorted};
 use crate::{
     domain::{
-        CheckpointId, JobName, State, StoreChange, TakeoverInfo, Worker, WorkerId, wire::message,
+        CheckpointId, JobName, Rejected, State, StoreChange, TakeoverInfo, Worker, WorkerId,
+        rejected::what, wire::message,
     },
     pb,
 };
@@ -88,6 +90,19 @@ impl Recovery {
 }
 
 impl State {
+    /// Refuses a removal for which the oldest removed job of this name would have to be forgotten.
+    pub(in crate::domain) fn check_removal(&self, job: &JobName) -> Result<(), Rejected> {
+        let removals = self.recovery(job).removals.iter();
+        let is_full = removals.filter(|it| it.line.is_some()).count() >= REMOVALS_MAX;
+        match is_full && self.own_line(job).is_some() && self.needs_consent() {
+            true => Err(Rejected::TooMany {
+                what: what::REMOVED_JOBS,
+                count_max: REMOVALS_MAX as u64,
+            }),
+            false => Ok(()),
+        }
+    }
+
     /// Retires all workers, and sets the recovery line aside.
     pub(in crate::domain) fn retire_job(
         &mut self,
@@ -95,6 +110,7 @@ impl State {
         by: &TakeoverInfo,
         changes: &mut Vec<StoreChange>,
     ) {
+        self.set_spent_ids_aside(job, changes);
         let is_recorded = self.records_rollbacks();
         if is_recorded {
             self.record_roster(job, changes);
@@ -195,7 +211,6 @@ impl State {
     }
 
     /// The recovery line that includes a worker: that of its job, or of its removed job.
-    #[cfg(feature = "server")]
     pub(crate) fn line_with(&self, worker: &Worker) -> Option<CheckpointId> {
         let recovery = self.recovery(&worker.name.job);
         let is_included = |id: &CheckpointId| {
@@ -235,6 +250,29 @@ impl State {
         ids.rfind(|id| workers.clone().all(|it| it.checkpoints.contains_key(id)))
     }
 
+    /// Whether other workers have taken the name of a removed job.
+    fn is_replaced(&self, job: &JobName, removal: &Removal) -> bool {
+        self.own_line(job).is_some() || self.roster_of(job).any(|it| !removal.has_member(it.id))
+    }
+
+    /// Refuses the return of a worker whose checkpoints would count as those of a new job. Wallaroo's
+    /// workers begin their ids anew with each run, and that drops their old checkpoints.
+    pub(in crate::domain) fn check_return(&self, worker: &Worker) -> Result<(), Rejected> {
+        if worker.is_in_roster() || !self.needs_consent() {
+            return Ok(());
+        }
+        let job = &worker.name.job;
+        let recovery = self.recovery(job);
+        let removal = recovery.removal_of(worker.id);
+        let is_replaced = removal.is_some_and(|it| self.is_replaced(job, &recovery.removals[it]));
+        match is_replaced && worker.newest_checkpoint().is_some_and(|it| !it.found) {
+            true => Err(Rejected::OfRemovedJob {
+                worker: worker.name.clone(),
+            }),
+            false => Ok(()),
+        }
+    }
+
     /// Brings a removed job back with its recovery line, because one of its workers returns. If
     /// other workers have taken the job's name, the worker joins those instead.
     pub(in crate::domain) fn return_job_of(
@@ -249,10 +287,7 @@ impl State {
         };
         let removal = &recovery.removals[place];
         // Workers that make no checkpoints, such as mirrors, do not depend on each other.
-        if self.with_checkpoints(removal).next().is_none()
-            || self.own_line(job).is_some()
-            || self.roster_of(job).any(|it| !removal.has_member(it.id))
-        {
+        if self.with_checkpoints(removal).next().is_none() || self.is_replaced(job, removal) {
             return;
         }
 
@@ -282,7 +317,7 @@ impl State {
         dropped: &[CheckpointId],
         changes: &mut Vec<StoreChange>,
     ) {
-        // A rollback does without deleted workers, and warns of them.
+        // A rollback can do without deleted workers.
         let is_lost = |line: &Roster| match self.workers.contains_key(&worker) {
             true => dropped.contains(&line.last),
             false => !line.workers.iter().any(|it| self.workers.contains_key(it)),

@@ -87,6 +87,7 @@ impl State {
             .filter_map(newest)
             .map(|it| it.rollback_epoch);
         let used = made
+            .chain(self.recovery(job).spent_epochs())
             .chain(failed)
             .chain(last.map(|it| it.rollback_epoch))
             .max();
@@ -357,6 +358,8 @@ impl State {
                 && (it.is_in_roster() || newest(it) > plan.checkpoint)
         });
         let others: Vec<_> = others.map(|it| it.id).collect();
+        let concerned = sorted(plan.workers.iter().chain(&others).copied());
+        self.spend_ids(job, (concerned, plan.checkpoint), changes);
         for id in &others {
             let last = plan.checkpoint.max(self.removed_line_of(&self.workers[id]));
             self.drop_checkpoints_after(*id, last, changes);

@@ -5,7 +5,9 @@
 
 use super::{Recovery, Removal, has, insert, sorted};
 use crate::{
-    domain::{CheckpointId, JobName, State, StoreChange, Worker, WorkerId, wire::message},
+    domain::{
+        CheckpointId, JobName, Rejected, State, StoreChange, Worker, WorkerId, wire::message,
+    },
     pb,
 };
 
@@ -189,9 +191,34 @@ impl State {
         }
     }
 
+    /// Refuses a new checkpoint that the job has already passed without this worker.
+    pub(in crate::domain) fn check_not_before_line(
+        &self,
+        worker: &Worker,
+        id: CheckpointId,
+    ) -> Result<(), Rejected> {
+        let job = &worker.name.job;
+        match self.line_id(job) {
+            Some(line) if id < line && !self.recovery(job).is_independent => {
+                Err(Rejected::CheckpointBeforeLine {
+                    worker: worker.name.clone(),
+                    id,
+                    line,
+                })
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Whether a worker's checkpoint completes an older one than the line. A new worker that does
     /// so has been part of the job all along, and has only registered late. A returning one has not.
-    pub(super) fn moves_line_back(&self, worker: &Worker, id: CheckpointId) -> bool {
+    ///
+    /// From version 18 on, only Wallaroo's workers can do that. Their checkpoints are found in their
+    /// journals, and cannot be refused.
+    fn moves_line_back(&self, worker: &Worker, id: CheckpointId) -> bool {
+        if self.needs_consent() && !worker.checkpoints[&id].found {
+            return false;
+        }
         let job = &worker.name.job;
         let Some(line) = self.recovery(job).rosters.last().filter(|it| id < it.last) else {
             return false;

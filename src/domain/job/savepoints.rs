@@ -317,12 +317,14 @@ impl State {
         use crate::domain::{Command, RestorePoint};
         match command {
             Command::Takeover(it) => {
+                let worker = self.worker(&it.worker).ok()?;
                 let to = match it.point {
                     RestorePoint::Latest => return None,
+                    RestorePoint::Line if self.needs_consent() => self.line_with(worker)?,
                     RestorePoint::Line => self.line_id(&it.worker.job)?,
                     RestorePoint::Checkpoint(id) => id,
                 };
-                self.harm_of_rollback(self.worker(&it.worker).ok()?, Some(to))
+                self.harm_of_rollback(worker, Some(to))
             }
             Command::DeleteJournal(name) => {
                 let journal = self.journal(name).ok()?;

@@ -171,7 +171,6 @@ impl State {
     }
 
     /// The epoch that an open has replaced, unless the worker was taken over since.
-    #[cfg(feature = "server")]
     pub(crate) fn lost_epoch(&self, worker: &Worker) -> Option<Epoch> {
         let (restore, nth) = self.survivor(worker)?;
         let it = restore.survivors[nth];
@@ -227,26 +226,27 @@ impl State {
         }
     }
 
-    /// Warns of a worker's first checkpoint in this cluster, if lost writes may lie before it.
-    #[cfg(feature = "server")]
-    pub(super) fn survivor_warning(&self, worker: &Worker, id: CheckpointId) -> Option<String> {
-        let (name, newest) = (&worker.name, worker.newest_checkpoint().map(|it| it.id));
-        let known = newest.or(self.line_id(&name.job));
-        let skips = following(known.unwrap_or_default()).number < id.number;
+    /// Refuses a worker's first checkpoint in this cluster, if lost writes may lie before it. That is
+    /// so if the worker has only been opened again, or if it skips ids.
+    pub(in crate::domain) fn check_no_gap(
+        &self,
+        worker: &Worker,
+        id: CheckpointId,
+    ) -> Result<(), Rejected> {
+        let job = &worker.name.job;
+        let known = worker.newest_checkpoint().map(|it| it.id);
+        let known = known.or(self.line_id(job));
+        let used = known.max(self.recovery(job).spent_up_to(worker.id));
+        let skips = following(used.unwrap_or_default()).number < id.number;
         let is_doubtful = skips || self.lost_epoch(worker).is_some();
-        (is_doubtful && self.may_lack_checkpoints(&name.job, known, id)).then(|| {
-            let (lacks, cure) = match known {
-                Some(known) => (
-                    format!("after checkpoint {known}"),
-                    format!("run `dos-cluster job rollback {} --at {known}`", name.job),
-                ),
-                None => ("to the lost cluster".into(), "start the job anew".into()),
-            };
-            format!(
-                "the cluster was restored or recovered, and may lack what {name} wrote {lacks}. \
-                 Unless the worker has written that again, checkpoint {id} is incomplete: {cure}"
-            )
-        })
+        match is_doubtful && self.may_lack_checkpoints(job, known, id) {
+            true => Err(Rejected::MayLackWrites {
+                worker: worker.name.clone(),
+                id,
+                known,
+            }),
+            false => Ok(()),
+        }
     }
 }
 

@@ -72,6 +72,7 @@ fields! { |it|
     job::ClusterRestore = pb::StoredClusterRestore: it.clone().into(), it.try_into();
     job::Survivor = pb::StoredSurvivor: (*it).into(), it.try_into();
     job::Discard = pb::StoredDiscard: it.clone().into(), it.try_into();
+    job::SpentIds = pb::StoredSpentIds: it.clone().into(), it.try_into();
     job::Rollback = pb::StoredRollback: it.clone().into(), it.try_into();
     job::FencedWorker = pb::StoredFencedWorker: it.clone().into(), it.try_into();
     job::LineSetback = pb::LineSetback: it.clone().into(), it.try_into();

@@ -38,7 +38,9 @@ reasons! {
     UnknownJournalId(journal),
     EmptyAppend(journal),
     ForeignIncarnation(node),
-    UnknownMember(node);
+    UnknownMember(node),
+    NotInLine(worker),
+    OfRemovedJob(worker);
     WrongKind { journal, has, wanted },
     EpochFenced { worker, held, current, succession },
     WriterFenced { journal, held, newest },
@@ -52,4 +54,11 @@ reasons! {
     CutBelowCheckpoint { journal, at, id, covered },
     OpenedMeanwhile { journal, over, newest },
     StaleEndpoint { worker, expected, current },
+    DiscardsCheckpoints { job, after, newest },
+    RolledBackAlone { worker, id },
+    LacksDeletedWorkers { job, id, deleted },
+    ProgramRuns { worker, host, revision, lease_ms },
+    CheckpointBeforeLine { worker, id, line },
+    CheckpointDiscarded { worker, id, newest },
+    MayLackWrites { worker, id, known },
 }

@@ -244,6 +244,7 @@ fn job_change(request: &pb::ChangeJob) -> Object {
         Some(Step::AddSavepoint(name)) => format!(" adds {name:.64}"),
         Some(Step::RemoveSavepoint(name)) => format!(" removes {name:.64}"),
         Some(Step::Rewind(step)) => format!(" step {step} of a rewind"),
+        Some(Step::Independent(is)) => format!(" sets independent to {is}"),
         Some(Step::Retire(true)) => " is removed".into(),
         _ => String::new(),
     })

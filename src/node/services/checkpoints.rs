@@ -226,7 +226,7 @@ impl Checkpoints {
         let id = checkpoint_id_from_pb(commit.id).ok()?;
         let active = self.context.active().ok()?;
         let state = active.router.group().view().read();
-        state.commit_warning(&worker, id)
+        state.commit_warning(&worker.job, id)
     }
 
     /// Waits until the job's recovery line includes checkpoint `id`, or never will.

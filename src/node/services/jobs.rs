@@ -79,6 +79,7 @@ fn begin(state: &State, worker: &Worker) -> pb::JobStat {
         keep_bytes: state.keep_bytes(Some(name)),
         max_bytes: state.max_bytes(Some(name)),
         archives_run_only: state.recovery(name).archives_run_only,
+        is_independent: state.recovery(name).is_independent,
         ..pb::JobStat::default()
     }
 }
@@ -152,7 +153,10 @@ impl pb::jobs_server::Jobs for Jobs {
         let takes = |it: &Step| {
             matches!(
                 it,
-                Step::AddSavepoint(_) | Step::RemoveSavepoint(_) | Step::Rewind(_)
+                Step::AddSavepoint(_)
+                    | Step::RemoveSavepoint(_)
+                    | Step::Rewind(_)
+                    | Step::Independent(_)
             )
         };
         job_changes::change(&self.context, request, takes)

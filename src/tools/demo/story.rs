@@ -112,6 +112,7 @@ async fn run(
         stage.input.lines,
         bytes(stage.input.bytes)
     ))?;
+    stage.register_workers().await?;
     for share in 0..WORKERS {
         workers.push(stage.start_worker(share, &stage.worker_dir(share))?);
     }
@@ -150,6 +151,15 @@ impl Stage<'_> {
             job: JOB.parse()?,
             worker,
         })
+    }
+
+    /// Each worker counts its own lines, so one can be restored while the other goes on.
+    async fn register_workers(&self) -> Result<(), Failure> {
+        for share in 0..WORKERS {
+            self.client.open_worker(&Self::name(share)?, None).await?;
+        }
+        let job = Self::name(VICTIM)?.job;
+        Ok(self.client.set_independent(&job, true).await?)
     }
 
     fn worker_dir(&self, share: u64) -> PathBuf {

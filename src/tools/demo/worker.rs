@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{JOB, wordcount::WordCount};
 use crate::{
-    client::{JournaledDir, JournaledDirOptions},
+    client::{ClientError, JournaledDir, JournaledDirOptions},
     console::{Context, Exit, Failure, exit},
-    domain::{CheckpointId, WorkerName, WorkerRef},
+    domain::{CheckpointId, Rejected, WorkerName, WorkerRef},
     env::{
         fs,
         time::{self, Instant},
@@ -102,11 +102,14 @@ pub(super) async fn run(task: Task, context: &Context) -> Result<Exit, Failure> 
         if checkpoint {
             let number = at.div_ceil(task.checkpoint_lines);
             let asked = Instant::now();
-            dir.checkpoint(CheckpointId {
+            let id = CheckpointId {
                 rollback_epoch: 0,
                 number,
-            })
-            .await?;
+            };
+            match dir.checkpoint(id).await {
+                Err(error) if is_discarded(&error) => continue,
+                made => made?,
+            };
             let ack_us = u64::try_from(asked.elapsed().as_micros()).unwrap_or(u64::MAX);
             say(Said::Acknowledged {
                 number,
@@ -121,6 +124,11 @@ pub(super) async fn run(task: Task, context: &Context) -> Result<Exit, Failure> 
     })?;
     dir.close().await?;
     Ok(Exit::Done)
+}
+
+/// Whether the killed instance has already used a checkpoint's id, after the recovery line.
+fn is_discarded(error: &ClientError) -> bool {
+    matches!(error.rejected(), Some(Rejected::CheckpointDiscarded { .. }))
 }
 
 /// Waits until `at` lines may be counted.

@@ -11,7 +11,7 @@ use std::{
 };
 
 use dos_cluster::{
-    client::{EndpointWatch, Floor, TakeoverOptions},
+    client::{Consent, EndpointWatch, Floor, TakeoverOptions},
     domain::{Addresses, Epoch, Rejected, RestorePoint, WorkerRef},
 };
 use dos_cluster_tests::{
@@ -216,6 +216,7 @@ async fn a_watch_goes_on_when_its_node_and_the_leader_are_lost_and_never_back() 
         point: RestorePoint::Latest,
         by: "a test that moves it".to_owned(),
         endpoint: Some(addresses("b:2")),
+        consent: Consent::default(),
     };
     let taken = client.takeover_with(&w1, options).await.unwrap();
     assert_eq!(taken.epoch, Epoch(2));

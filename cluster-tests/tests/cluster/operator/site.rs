@@ -203,6 +203,7 @@ impl Site {
             "w",
             "--at",
             at,
+            "--yes",
             "--to",
             text(&to),
         ])

@@ -127,7 +127,16 @@ async fn a_mistake_costs_nothing() {
     .await;
     let third = b.hold("--take-over", "", "").await;
     second.exits_with(4, "taken over by host2").await;
-    a.sh("$BIN restore --job shop --worker db --to plain").await;
+    for unasked in ["restore shop/db --to plain", "worker takeover shop/db"] {
+        a.fails(
+            &format!("$BIN {unasked}"),
+            4,
+            &["is running on", "host2", "--copy"],
+        )
+        .await;
+    }
+    a.sh("$BIN restore --job shop --worker db --to plain --yes")
+        .await;
     third
         .exits_with(4, "taken over by dos-cluster restore")
         .await;

@@ -174,7 +174,7 @@ async fn only_downloads_that_no_program_waits_for_yield() {
     phase("a restore that takes the worker over");
     drop((standby, holder));
     hosts[3]
-        .sh("$BIN restore shop/db --force --to /srv/copy")
+        .sh("$BIN restore shop/db --force --yes --to /srv/copy")
         .await;
     assert!(yielded().await < 1.0);
     cluster.finish().await;

@@ -128,7 +128,7 @@ async fn a_command_waits_for_the_cluster_and_is_frozen_and_killed_with_the_progr
     drop(holder);
     long.exits_with(4, "may not have finished").await;
     a.sh(&format!(
-        "test ! -e {proc}; $BIN restore shop/db --to /srv/out; grep late /srv/out/late"
+        "test ! -e {proc}; $BIN restore shop/db --to /srv/out --yes; grep late /srv/out/late"
     ))
     .await;
     cluster.finish().await;

@@ -150,8 +150,7 @@ async fn an_interrupted_repair_leaves_no_copy_that_passes_for_whole() {
         } else {
             "a kill"
         });
-        let rewind =
-            "$BIN worker rewind shop/db --at good --yes; $BIN worker bookmark shop/db good --rm --yes";
+        let rewind = "$BIN worker rewind shop/db --at good --yes; $BIN worker bookmark shop/db good --rm --yes";
         a.sh("$BIN worker bookmark shop/db good").await;
         change(&a, &uploads(8)).await;
         a.sh(rewind).await;

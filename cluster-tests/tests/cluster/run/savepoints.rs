@@ -169,7 +169,7 @@ async fn a_savepoint_costs_its_state_and_is_restored_after_compactions() {
     caught_up(&cluster).await;
     restore_cluster(&mut cluster, &host).await;
     for name in ["late", "early", "start"] {
-        restores(&host, "$BIN restore --job j --all", name).await;
+        restores(&host, "$BIN restore --job j --all --yes", name).await;
         host.sh(&format!("$BIN job bookmark j --rm {name} --yes"))
             .await;
     }

@@ -45,7 +45,8 @@ async fn commands_for_other_workers_do_not_harm_it() {
     phase("a restore gives the files, although a standby takes over meanwhile");
     a.sh(&site::noise("large", 60, 1)).await;
     let standby = b.stand_by("--lease 2s").await;
-    let restore = "$BIN restore --job shop --worker db --to /srv/plain; grep -q more /srv/plain/f";
+    let restore =
+        "$BIN restore --job shop --worker db --to /srv/plain --yes; grep -q more /srv/plain/f";
     b.fails(restore, 0, &["starts the program again"]).await;
     drop(standby);
 

@@ -67,17 +67,9 @@ async fn a_job_is_rolled_back_as_a_whole_and_no_discarded_checkpoint_is_confirme
         $BIN restore j/$w --at line --to $w.new 2>&1 >/dev/null; } & done; wait";
     assert_eq!(sh(&host, asked).await, [r#"["2:2",4]"#; 3].join("\n"));
 
-    phase("a worker goes back alone");
-    let alone = format!("{SHELL}make 4:3 a; $BIN worker takeover j/b --at line; make 4:3 b");
-    host.fails(
-        &alone,
-        0,
-        &[
-            "was rolled back without the rest of its job",
-            "mixes two runs",
-        ],
-    )
-    .await;
+    phase("a worker that has written again cannot go back alone");
+    let alone = format!("{SHELL}make 4:3 a; $BIN worker takeover j/a --at line");
+    host.fails(&alone, 4, &["would mix two runs"]).await;
 
     phase("a job that is removed while it is rescaled comes back at its line");
     sh(&host, "make 4:4 a b c; $BIN worker rm j/c --yes; make 4:5 a b; $BIN worker rm j/b --yes; make 4:6 d").await;
@@ -220,6 +212,7 @@ async fn the_counts_of_both_demos_are_exact_after_the_loss_of_all_servers() {
     phase("the first worker is ahead of the second");
     host.sh("seq 2000 | awk '{ print \"a\" $1 % 7, \"b\" $1 * $1 % 101 }' >text; mkdir counts /srv/legacy
         head -n1200 text | head -c-1 >more; head -n800 text | head -c-1 >less").await;
+    host.sh("$BIN worker open wordcount/w0").await;
     host.sh(&format!("{}; {}", count(1, "less"), count(0, "more")))
         .await;
     let mut legacy = host.start(&crew(3));

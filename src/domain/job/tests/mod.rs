@@ -1,3 +1,4 @@
+mod consent;
 mod removals;
 mod survivors;
 
@@ -32,21 +33,38 @@ struct Job {
 impl Job {
     /// These workers, with the complete checkpoints from 1 to `last`.
     fn at(workers: &[&str], last: u64) -> Self {
+        Self::at_version(ClusterVersion::NEWEST, workers, last)
+    }
+
+    /// The same with the rules of release 0.6.0, by which its logs are still applied.
+    fn before_consent(workers: &[&str], last: u64) -> Self {
+        Self::at_version(ClusterVersion::JOB_LIMITS, workers, last)
+    }
+
+    fn at_version(to: ClusterVersion, workers: &[&str], last: u64) -> Self {
         let mut it = Self::default();
-        it.bench.raise_to_newest();
+        it.bench.accept(&Command::RaiseVersion(RaiseVersion {
+            to,
+            members: Vec::new(),
+            skip_epochs: 0,
+        }));
         workers.iter().for_each(|worker| it.open(worker));
         (1..=last).for_each(|number| it.all_make(workers, &number.to_string()));
         it
     }
 
     fn accept(&mut self, command: &Command) -> Outcome {
+        self.apply(command).unwrap()
+    }
+
+    fn apply(&mut self, command: &Command) -> Result<Outcome, Rejected> {
         let (answer, changes) = self.bench.apply(command);
         let state = &self.bench.state;
         changes
             .into_iter()
             .for_each(|it| self.store.follow(state, it));
         assert_eq!(self.store.load(state.counters()), *state, "{command:?}");
-        answer.unwrap()
+        answer
     }
 
     fn worker(&self, name: &str) -> &Worker {
@@ -61,10 +79,18 @@ impl Job {
     }
 
     fn retire(&mut self, name: &str) {
+        self.remove(name, false);
+    }
+
+    fn delete(&mut self, name: &str) {
+        self.remove(name, true);
+    }
+
+    fn remove(&mut self, name: &str, at_once: bool) {
         self.accept(&Command::RemoveWorker(RemoveWorker {
             worker: self.worker(name).name.clone(),
             expected_epoch: None,
-            at_once: false,
+            at_once,
             by: String::new(),
             at_unix_ms: 0,
         }));
@@ -95,15 +121,20 @@ impl Job {
     }
 
     fn make(&mut self, name: &str, id: CheckpointId, journal: &str) -> u64 {
+        self.try_make(name, id, journal).unwrap()
+    }
+
+    fn try_make(&mut self, name: &str, id: CheckpointId, journal: &str) -> Result<u64, Rejected> {
         let tail = self.write(name, journal, 1);
-        self.accept(&Command::CommitCheckpoint(CommitCheckpoint {
+        self.apply(&Command::CommitCheckpoint(CommitCheckpoint {
             worker: self.worker(name).name.clone(),
             epoch: self.worker(name).epoch,
             id,
             offsets: [(journal.parse().unwrap(), Offset(tail))].into(),
             at_unix_ms: 1,
-        }));
-        tail
+            is_complete: false,
+        }))?;
+        Ok(tail)
     }
 
     fn all_make(&mut self, names: &[&str], checkpoint: &str) {
@@ -114,6 +145,10 @@ impl Job {
 
     /// Returns whether the step was accepted.
     fn change(&mut self, id: u64, step: Step) -> bool {
+        self.try_change(id, step).unwrap()
+    }
+
+    fn try_change(&mut self, id: u64, step: Step) -> Result<bool, Rejected> {
         let change = ChangeJob {
             job: job(),
             by: String::new(),
@@ -121,11 +156,14 @@ impl Job {
             id,
             step,
         };
-        self.accept(&Command::ChangeJob(change)) == Decision::Recorded.into()
+        Ok(self.apply(&Command::ChangeJob(change))? == Decision::Recorded.into())
     }
 
     fn roll_back(&mut self, edit: impl FnOnce(&mut RollbackTarget)) -> Option<Rollback> {
-        let mut target = RollbackTarget::default();
+        let mut target = RollbackTarget {
+            consent: Some(Consent::ALL.into()),
+            ..RollbackTarget::default()
+        };
         edit(&mut target);
         let is_done = self.change(0, Step::RollBack(target));
         self.bench
@@ -250,11 +288,7 @@ impl Model {
             assert_eq!(state.verdict(&job(), *id), expected, "{id}");
         }
         for id in &self.discarded {
-            let verdict = state.verdict(&job(), *id);
-            assert!(
-                verdict == Verdict::Discarded || verdict == Verdict::Pending && Some(*id) > line,
-                "{id}: {verdict:?}"
-            );
+            assert_eq!(state.verdict(&job(), *id), Verdict::Discarded, "{id}");
         }
     }
 }
@@ -276,8 +310,8 @@ proptest! {
 }
 
 #[test]
-fn an_id_that_is_made_again_is_confirmed_only_to_a_new_wait() {
-    let mut it = Job::at(&["a", "b"], 4);
+fn an_id_that_the_last_release_has_made_again_is_confirmed_only_to_a_new_wait() {
+    let mut it = Job::before_consent(&["a", "b"], 4);
     it.all_make(&["a"], "5");
     it.roll_back(|_| {});
     assert_eq!(it.bench.state.discarded_at(&job(), id("5")), it.bench.index);
@@ -358,8 +392,8 @@ fn a_worker_that_joined_too_late_keeps_its_bytes_until_it_joins_again() {
     it.open("b");
     it.open("c");
     assert_eq!([it.bench.tail("j/b/log"), it.bench.tail("j/c/log")], [0, 1]);
-    it.all_make(&["a"], "3");
-    assert_eq!(it.verdict("3"), Verdict::Pending);
+    it.all_make(&["a"], "1:3");
+    assert_eq!(it.verdict("1:3"), Verdict::Pending);
 }
 
 #[test]
@@ -422,6 +456,7 @@ fn a_returning_worker_neither_moves_the_line_back_nor_loses_its_old_state() {
     for id in ["3", "4"] {
         it.all_make(&["a"], id);
     }
+    assert!(it.change(0, Step::Independent(true)));
     it.all_make(&["b"], "3");
     assert_eq!(it.verdict("4"), Verdict::Confirmed);
     it.expire();

@@ -5,7 +5,10 @@ use crate::codec::wire::checkpoint_id_to_pb;
 
 /// The workers `a` and `b` have completed checkpoint 4, and `a` has made 5.
 fn removed() -> Job {
-    let mut it = Job::at(&["a", "b"], 4);
+    remove(Job::at(&["a", "b"], 4))
+}
+
+fn remove(mut it: Job) -> Job {
     it.all_make(&["a"], "5");
     assert!(it.change(0, Step::Retire(true)));
     it
@@ -67,7 +70,7 @@ fn a_new_job_under_the_same_name_leaves_the_removed_one_intact() {
 
 #[test]
 fn two_removed_jobs_of_one_name_each_keep_their_line() {
-    let mut it = removed();
+    let mut it = remove(Job::before_consent(&["a", "b"], 4));
     it.open("c");
     it.all_make(&["c"], "1");
     assert!(it.change(0, Step::Retire(true)));
@@ -85,7 +88,7 @@ fn two_removed_jobs_of_one_name_each_keep_their_line() {
 
 #[test]
 fn a_returning_worker_confirms_nothing_for_the_workers_that_have_taken_the_name() {
-    let mut it = removed();
+    let mut it = remove(Job::before_consent(&["a", "b"], 4));
     it.open("c");
     it.open("d");
     it.all_make(&["c"], "4");
@@ -119,7 +122,7 @@ fn a_wait_is_not_answered_by_another_job_of_the_same_name() {
 }
 
 #[test]
-fn a_job_that_the_last_release_has_removed_returns_as_a_whole() {
+fn a_job_that_release_0_5_0_has_removed_returns_as_a_whole() {
     let mut it = Job::default();
     let raise = |to| {
         Command::RaiseVersion(RaiseVersion {
@@ -206,8 +209,8 @@ fn every_loss_of_confirmed_checkpoints_is_recorded() {
     it.accept(&take_over("j/a", None, RestorePoint::Checkpoint(id("2"))));
     assert_eq!(last(&it), Some((fourth, second)));
 
-    // A worker that joins late makes confirmed checkpoints incomplete again.
-    let mut it = Job::at(&["a"], 4);
+    // A worker that joined late could make confirmed checkpoints incomplete again.
+    let mut it = Job::before_consent(&["a"], 4);
     it.open("b");
     it.all_make(&["b"], "1");
     assert_eq!(it.roll_back(|_| {}).unwrap().discarded_line, Some(id("4")));

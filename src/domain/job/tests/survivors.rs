@@ -7,9 +7,13 @@ impl Job {
         self.accept(&Command::FencePast(FencePast::at(at_unix_ms)));
     }
 
-    fn warning(&self, name: &str, checkpoint: &str) -> Option<String> {
-        let worker = &self.worker(name).name;
-        self.bench.state.commit_warning(worker, id(checkpoint))
+    /// Whether the servers would refuse this checkpoint of raw bytes, because of lost writes.
+    fn has_gap(&self, name: &str, checkpoint: &str) -> bool {
+        let checked = self
+            .bench
+            .state
+            .check_no_gap(self.worker(name), id(checkpoint));
+        checked.is_err()
     }
 
     fn is_fenced(&mut self, command: &Command) -> bool {
@@ -42,7 +46,7 @@ fn a_lost_epoch_can_only_continue_a_journal_at_its_end() {
     }
 
     it.accept(&open_journal("j/a/log", 1, Some(2)));
-    assert_eq!(it.warning("a", "3"), None);
+    assert!(!it.has_gap("a", "3"));
     it.make("a", id("3"), "log");
     assert!(it.is_fenced(&commit("j/b", 1, 3, &[])));
 
@@ -61,12 +65,12 @@ fn an_open_replaces_a_lost_epoch_once() {
     assert_eq!(it.worker("a").epoch, epoch);
     assert!(it.is_fenced(&open_journal("j/a/log", 1, Some(2))));
     assert_eq!(it.bench.state.lost_epoch(it.worker("a")), Some(Epoch(1)));
-    assert!(it.warning("a", "3").is_some());
+    assert!(it.has_gap("a", "3"));
 
     it.accept(&take_over("j/a", None, RestorePoint::Latest));
     assert_eq!(it.bench.state.lost_epoch(it.worker("a")), None);
-    assert_eq!(it.warning("a", "3"), None);
-    assert!(it.warning("a", "4").is_some());
+    assert!(!it.has_gap("a", "3"));
+    assert!(it.has_gap("a", "4"));
 }
 
 #[test]
@@ -97,8 +101,8 @@ fn a_job_that_the_restored_data_lack_confirms_nothing_before_its_first_checkpoin
     let mut it = Job::at(&[], 0);
     it.restore_cluster(0);
     it.open("a");
-    assert_eq!(it.warning("a", "1"), None);
-    assert!(it.warning("a", "9").is_some());
+    assert!(!it.has_gap("a", "1"));
+    assert!(it.has_gap("a", "9"));
     it.all_make(&["a"], "9");
     assert_eq!(it.verdict("7"), Verdict::Unknown);
 }
@@ -112,8 +116,42 @@ fn nobody_joins_a_rollback_of_the_lost_cluster() {
     let epoch = late.unwrap().rollback_epoch;
     assert!(epoch > 1_000_000, "{epoch}");
 
-    assert_eq!(it.warning("a", &format!("{epoch}:9")), None);
+    assert!(!it.has_gap("a", &format!("{epoch}:9")));
     it.all_make(&["a"], &format!("{epoch}:9"));
     assert_eq!(it.verdict("1:3"), Verdict::Discarded);
     assert_eq!(it.verdict(&format!("{epoch}:7")), Verdict::Confirmed);
+}
+
+#[test]
+fn a_survivor_commits_raw_bytes_only_after_a_rollback_or_on_its_word() {
+    for rolls_back in [true, false] {
+        let mut it = Job::at(&["a"], 5);
+        it.restore_cluster(0);
+        it.open("a");
+        it.accept(&open_raw(it.worker("a").epoch.0, None));
+        let commit = |it: &Job, id, is_complete| {
+            Command::CommitCheckpoint(CommitCheckpoint {
+                worker: it.worker("a").name.clone(),
+                epoch: it.worker("a").epoch,
+                id,
+                offsets: [("raw".parse().unwrap(), Offset::ZERO)].into(),
+                at_unix_ms: 1,
+                is_complete,
+            })
+        };
+        for next in ["6", "9"] {
+            let refused = it.bench.refuse(&commit(&it, id(next), false));
+            assert!(
+                matches!(refused, Rejected::MayLackWrites { .. }),
+                "{refused}"
+            );
+        }
+
+        let mut next = id("9");
+        if rolls_back {
+            next.rollback_epoch = it.roll_back(|_| {}).unwrap().rollback_epoch;
+        }
+        it.accept(&commit(&it, next, !rolls_back));
+        assert_eq!(it.bench.state.line_id(&job()), Some(next));
+    }
 }

@@ -304,6 +304,7 @@ impl World {
             id: self.id(worker, id),
             offsets: offsets.iter().map(offset).collect(),
             at_unix_ms,
+            is_complete: false,
         })
     }
 
@@ -468,6 +469,7 @@ impl Step {
                 by: format!("step {fill}"),
                 at_unix_ms,
                 endpoint: port.map(addresses),
+                consent: None,
             }),
             Self::Truncate(worker, journal, held, at) => Command::Truncate(Truncate {
                 journal: worker_ref(*worker).journal(journal_name(*journal)),

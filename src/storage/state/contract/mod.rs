@@ -479,6 +479,7 @@ fn records_come_back_through_load(open: &impl Fn(&Path) -> Opened) {
             },
             offsets: BTreeMap::from([("a".parse().unwrap(), Offset(number))]),
             at_unix_ms: 5,
+            is_complete: false,
         }));
     }
     let member = |node| Member {
@@ -514,6 +515,7 @@ fn a_deleted_record_is_gone(open: &impl Fn(&Path) -> Opened) {
             },
             offsets: BTreeMap::from([("a".parse().unwrap(), Offset(number * 2))]),
             at_unix_ms: 5,
+            is_complete: false,
         }));
         driver.write();
     }
@@ -528,6 +530,7 @@ fn a_deleted_record_is_gone(open: &impl Fn(&Path) -> Opened) {
         by: "test".to_owned(),
         at_unix_ms: 6,
         endpoint: None,
+        consent: None,
     }));
     driver.write();
     driver.check();

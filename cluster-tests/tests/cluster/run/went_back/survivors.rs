@@ -91,8 +91,9 @@ async fn no_way_to_a_new_cluster_lets_a_survivor_confirm_lost_checkpoints() {
             site.exits(step, 4, &["fenced", "restored or recovered"])
                 .await;
         }
-        site.exits("enter; make 5", 0, &["warning", "after checkpoint 0:2"])
-            .await;
+        let gap = ["after checkpoint 0:2", "job rollback j", "--complete"];
+        site.exits("enter; make 5", 4, &gap).await;
+        site.sh("commit '5 --complete'").await;
         site.exits("$BIN checkpoint await j 4", 4, &["does not know"])
             .await;
         site.sh("$BIN checkpoint await j 2").await;

@@ -1,0 +1,168 @@
+//! What a takeover or a rollback may do only if its request says so.
+//!
+//! The servers decide this when they apply the command. A checkpoint that is completed after the
+//! caller's last look is therefore protected too.
+
+use super::Rollback;
+use crate::{
+    domain::{Checkpoint, CheckpointId, JobName, Rejected, State, Takeover, Worker, WorkerId},
+    pb,
+};
+
+/// The consent that a takeover or a rollback carries. By default it gives none, which is enough to
+/// return a job to its recovery line.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Consent {
+    /// Go to another checkpoint than the recovery line, and discard the later ones for good.
+    pub discard: bool,
+    /// Go back to a checkpoint without some of the workers that it consists of.
+    pub alone: bool,
+    /// Fence a primary of `run` that is alive, which kills its program.
+    pub fence_primary: bool,
+}
+
+impl Consent {
+    /// For a takeover that follows from a decision which the servers have already accepted.
+    pub(crate) const ALL: Self = Self {
+        discard: true,
+        alone: true,
+        fence_primary: true,
+    };
+}
+
+impl State {
+    /// Refuses a takeover that lacks the consent it needs. `point` is the checkpoint it goes to.
+    pub(in crate::domain) fn check_takeover(
+        &self,
+        worker: &Worker,
+        takeover: &Takeover,
+        point: Option<&Checkpoint>,
+    ) -> Result<(), Rejected> {
+        if !self.needs_consent() {
+            return Ok(());
+        }
+        let consent = takeover.consent.unwrap_or_default();
+        if !consent.alone {
+            self.check_return(worker)?;
+        }
+        self.check_primary(worker, takeover)?;
+        let Some(point) = point else {
+            return Ok(());
+        };
+
+        // Wallaroo's workers agree on a checkpoint among themselves when one of them restarts.
+        if !consent.alone && !point.found && self.goes_back_alone(worker, point.id) {
+            return Err(Rejected::RolledBackAlone {
+                worker: worker.name.clone(),
+                id: point.id,
+            });
+        }
+
+        let job = &worker.name.job;
+        let line = self.line_with(worker).max(self.recovery(job).reopened_line);
+        match worker.newest_checkpoint().map(|it| it.id) {
+            Some(newest) if newest > point.id && Some(point.id) != line && !consent.discard => {
+                Err(Rejected::DiscardsCheckpoints {
+                    job: job.clone(),
+                    after: Some(point.id),
+                    newest,
+                })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn check_primary(&self, worker: &Worker, takeover: &Takeover) -> Result<(), Rejected> {
+        let lease = self.leases.get(&worker.id);
+        let renewed = lease.filter(|it| it.is_renewed(takeover.at_unix_ms));
+        let Some((lease, holder)) = renewed.and_then(|it| Some((it, it.holder.as_ref()?))) else {
+            return Ok(());
+        };
+        // A primary of 0.6.0 takes its own worker over with a request that has no consent.
+        let is_allowed = takeover
+            .consent
+            .map_or(!holder.sends_consent, |it| it.fence_primary);
+        match is_allowed {
+            true => Ok(()),
+            false => Err(Rejected::ProgramRuns {
+                worker: worker.name.clone(),
+                host: holder.host.clone(),
+                revision: lease.revision,
+                lease_ms: holder.lease_ms,
+            }),
+        }
+    }
+
+    /// Whether other workers of the job would keep what a worker has done after checkpoint `id`.
+    fn goes_back_alone(&self, worker: &Worker, id: CheckpointId) -> bool {
+        let job = &worker.name.job;
+        let recovery = self.recovery(job);
+        let joins = |it: &Rollback| {
+            it.checkpoint == Some(id) && self.check_join(worker, it.rollback_epoch).is_ok()
+        };
+        if recovery.is_independent || recovery.rollback.as_ref().is_some_and(joins) {
+            return false;
+        }
+
+        let removed = recovery
+            .removal_of(worker.id)
+            .filter(|_| !worker.is_in_roster())
+            .map(|place| &*recovery.removals[place].workers);
+        let recorded = removed.or(recovery.recorded_workers(id));
+        let is_other = |it: &WorkerId| *it != worker.id && self.workers.contains_key(it);
+        self.roster_of(job).any(|it| it.id != worker.id)
+            || recorded.unwrap_or_default().iter().any(is_other)
+    }
+
+    /// Refuses a planned rollback that lacks the consent it needs, unless it is done already.
+    pub(in crate::domain) fn check_rollback(
+        &self,
+        job: &JobName,
+        plan: &Rollback,
+        consent: Consent,
+    ) -> Result<(), Rejected> {
+        if !self.needs_consent() || self.recovery(job).rollback.as_ref() == Some(plan) {
+            return Ok(());
+        }
+        if let Some(newest) = plan.discarded_line.filter(|_| !consent.discard) {
+            return Err(Rejected::DiscardsCheckpoints {
+                job: job.clone(),
+                after: plan.checkpoint,
+                newest,
+            });
+        }
+        match plan.checkpoint {
+            Some(id)
+                if plan.deleted > 0 && !consent.alone && !self.recovery(job).is_independent =>
+            {
+                Err(Rejected::LacksDeletedWorkers {
+                    job: job.clone(),
+                    id,
+                    deleted: plan.deleted,
+                })
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+impl From<Consent> for pb::Consent {
+    fn from(it: Consent) -> Self {
+        Self {
+            discard: it.discard,
+            alone: it.alone,
+            fence_primary: it.fence_primary,
+        }
+    }
+}
+
+impl From<pb::Consent> for Consent {
+    fn from(it: pb::Consent) -> Self {
+        Self {
+            discard: it.discard,
+            alone: it.alone,
+            fence_primary: it.fence_primary,
+        }
+    }
+}
