@@ -188,7 +188,7 @@ async fn restore_opened(
     let restored = match when.map(|when| Earlier {
         when,
         until_unix_ms,
-        nearest: false,
+        nearest,
     }) {
         None if only.is_empty() => extract(client, made_at_unix_ms, options)
             .await

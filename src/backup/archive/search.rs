@@ -139,8 +139,14 @@ impl Search {
         self.newest().has_note(REMOVED)
     }
 
-    /// Whether the archive shows that the worker was gone at this time.
+    /// Whether the archive shows that the worker had left its job by this time.
     pub(crate) async fn was_removed_by(&self, unix_ms: u64) -> Result<bool, Error> {
+        let head = self.readers.last().and_then(Reader::known_head);
+        let retired_ms = head.and_then(|it| it.header.retired_ms);
+        if let Some(retired_ms) = retired_ms {
+            return Ok(retired_ms < unix_ms);
+        }
+
         // The listing gives whole seconds of the store's clock, which may be behind.
         let noted_ms = self.newest().noted_ms(REMOVED).await?;
         Ok(noted_ms.is_some_and(|it| it + SKEW_MS_MAX <= unix_ms)

@@ -9,7 +9,7 @@ use super::{
 };
 
 const DOUBT: &str = "rewound only some of the workers";
-const SOURCES: [&str; 2] = ["$BIN restore --copy --nearest", "sh a restore"];
+const SOURCES: [&str; 2] = ["$BIN restore --copy --nearest", "sh a restore --nearest"];
 
 async fn give(host: &Host, coins: [u32; 2]) {
     for (worker, coins) in ["a", "b"].into_iter().zip(coins) {
@@ -66,18 +66,19 @@ async fn a_time_within_a_rewind_of_a_job_gets_a_warning_or_a_refusal() {
     let within = next_second().await;
     caught_up(&cluster).await;
     host.sh("$BIN backup create full").await;
-    for script in [
-        "sh a restore --data-dir new",
-        "$BIN backup restore full --data-dir new",
-        "$BIN restore --copy bank/b --at now --to new --nearest",
-        "sh a restore bank/b --at now --to new",
+    let one = format!("bank/b --at {within} --to new");
+    for (script, flag) in [
+        ("sh a restore --data-dir new", "--nearest"),
+        ("sh a restore --data-dir new", "--independent"),
+        ("$BIN backup restore full --data-dir new", "--independent"),
+        (&format!("$BIN restore --copy {one}"), "--nearest"),
+        (&format!("$BIN backup restore full {one}"), "--nearest"),
+        (&format!("sh a restore {one}"), "--nearest"),
     ] {
-        host.fails(&format!("rm -rf new; {script}"), 0, &[DOUBT])
-            .await;
+        let script = format!("rm -rf new; {script}");
+        host.fails(&script, 4, &[flag]).await;
+        host.sh(&format!("{script} {flag}")).await;
     }
-
-    let copy = "$BIN restore --copy bank/b --at now --to copy";
-    host.fails(copy, 4, &[DOUBT, "--nearest"]).await;
 
     phase("the rewind is repeated");
     host.sh("$BIN job rewind bank --at saved --yes").await;
@@ -91,13 +92,18 @@ async fn a_time_within_a_rewind_of_a_job_gets_a_warning_or_a_refusal() {
     let said = host.sh("sh a restore --data-dir latest 2>&1").await;
     assert!(!said.contains("warning"), "{said}");
     let whole = format!("sh a restore --data-dir then --at {within}");
-    host.fails(&whole, 0, &[DOUBT]).await;
+    host.fails(&whole, 4, &[DOUBT]).await;
+    let times = format!("{whole} --nearest -o json | jq -r '.workers[].at_unix_ms'");
+    let before_ms = host.sh(&format!("date -d {before} +%s000")).await;
+    for unix_ms in host.sh(&times).await.lines() {
+        assert!(unix_ms <= before_ms.trim(), "{unix_ms} is after {before}");
+    }
 
     phase("a disaster before the job's manifest has the rewind");
     let stale =
         "mkdir lost; tar -C archive --exclude='*.tmp' --exclude='job-*' -c . | tar -C lost -x
         cp -a early/* lost; $BIN backup restore lost --key-file key --data-dir stale --consistent";
-    host.fails(stale, 0, &[DOUBT]).await;
+    host.fails(stale, 4, &[DOUBT]).await;
 
     phase("rewinds to that time");
     let rewind = |what| format!("$BIN {what} --at {within} --yes");
