@@ -24,7 +24,7 @@ pub(super) struct Export {
     /// Directory for the files; it must be empty or missing
     #[arg(long, value_name = "DIR", value_parser = arguments::local_path())]
     to: PathBuf,
-    /// Export the files even if they may be torn, as after a power cut
+    /// Export the files even if they may be torn, as after a power cut, or their attributes are corrupt
     #[arg(long)]
     allow_torn: bool,
 }

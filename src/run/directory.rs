@@ -129,6 +129,26 @@ impl Drop for Directory {
     }
 }
 
+/// Refuses to export a volume that may be torn, or whose attributes are corrupt.
+fn require_whole(dir: &Path, volume: &Path, is_intact: bool) -> Result<(), ClientError> {
+    let cause = match is_intact {
+        false => "the directory was in use when its host or its disk went down, so its files may \
+                  be torn and may lack synced writes"
+            .into(),
+        true => match format::Tree::load(volume)?.check_sets(volume, None, usize::MAX) {
+            Ok(_) => return Ok(()),
+            Err(error) => format!("the attributes of its files are corrupt: {error}"),
+        },
+    };
+    Err(ClientError::Refused {
+        what: format!("export {}", dir.display()),
+        why: format!(
+            "{cause}. `dos-cluster restore --copy` gives the cluster's files. To export these \
+             files as they are, add --allow-torn"
+        ),
+    })
+}
+
 /// Copies the files of a directory of `run`, or of a bare volume, into the missing or empty directory `to`. Returns their number, and
 /// whether the volume is known to be intact. One that may not be is refused without `allow_torn`.
 pub(crate) async fn export(
@@ -167,14 +187,8 @@ pub(crate) async fn export(
         return Err(no_volume());
     }
     let is_intact = LocalVolume::is_intact(&volume).unwrap_or(false);
-    if !is_intact && !allow_torn {
-        return Err(ClientError::Refused {
-            what: format!("export {}", dir.display()),
-            why: "the directory was in use when its host or its disk went down, so its files may \
-                  be torn and may lack synced writes. `dos-cluster restore --copy` gives the \
-                  cluster's files. To export these files as they are, add --allow-torn"
-                .into(),
-        });
+    if !allow_torn {
+        require_whole(dir, &volume, is_intact)?;
     }
     let failed = |e| ClientError::local("export to", to, e);
     if is_inside(to, &locked.path) {

@@ -100,8 +100,11 @@ async fn a_restore_gives_a_mount_point_its_acl_and_widens_no_access_where_there_
         &["not kept: the ACL", "./secret", "not kept: the default ACL"],
     )
     .await;
-    let damaged = "truncate -s 9 /srv/shop/.dos/store/data/*; $BIN export --dir /srv/shop --to /srv/out; test $(stat -c %a /srv/out/secret) = 600";
-    a.fails(damaged, 0, &["./secret", "are corrupt"]).await;
+    let damaged =
+        "truncate -s 9 /srv/shop/.dos/store/data/*; $BIN export --dir /srv/shop --to /srv/out";
+    a.fails(damaged, 4, &["are corrupt", "--allow-torn"]).await;
+    let allowed = format!("{damaged} --allow-torn; test $(stat -c %a /srv/out/secret) = 600");
+    a.fails(&allowed, 0, &["./secret", "are corrupt"]).await;
     cluster.finish().await;
 }
 
