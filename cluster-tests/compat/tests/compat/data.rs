@@ -419,7 +419,7 @@ async fn assert_jobs(cluster: &TestCluster) {
 
     for (flags, batches) in [
         ("--job count", "0:1 0:2 0:3 1:4"),
-        ("--job count --at saved", "0:1 0:2"),
+        ("--job count --at saved --yes", "0:1 0:2"),
         ("--job gone", "0:1 0:2"),
     ] {
         phase(flags);
