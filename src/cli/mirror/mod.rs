@@ -15,12 +15,12 @@ use crate::{
         preview,
     },
     console::{
-        Context, Exit, Failure,
+        Context, Exit, Failure, arguments,
         log::{self, LogFormatArgument},
         output,
         signals::Signals,
     },
-    domain::WorkerRef,
+    domain::{JournalKind, WorkerRef},
     env::time,
 };
 use report::Reporter;
@@ -39,7 +39,8 @@ ends. Only files that grow can be mirrored: one that is shorter than its journal
 is refused, and so is one that another process is streaming. The other files continue, and the exit code is 4: at the \
 end, or once no file can continue. It is 4 too if a file that matches the pattern cannot be mirrored at all; -o json lists \
 these under \"skipped\". \
-SIGTERM and SIGINT end the mirror as soon as everything read is durable; exit code 8 if that takes longer than --timeout.
+At SIGTERM or SIGINT, the mirror copies what the files have at that moment, reads them again to check the copies, and ends. \
+Exit code 8 if the copying takes longer than --timeout, or at a second signal.
 
 When the worker is taken over, the mirror stops with exit code 4, and so does every later mirror of this directory: \
 the file .dos-mirror-WORKER@JOB in it records the epoch and the cluster that it was mirrored to. A directory that cannot \
@@ -47,12 +48,13 @@ be written is mirrored without that record, unless the worker was ever taken ove
 
 With --delete, a file that is removed from the directory is not an error, and its journal is removed
 too, with earlier checkpoints that cover it, unless the recovery line or a newer checkpoint needs
-it. `checkpoint commit --files-in DIR` leaves such journals out. Only a file that was mirrored from
-this very directory counts as gone, so the journals of an earlier host stay: --dry-run shows both
+it. `checkpoint commit --files-in DIR` leaves such journals out. Only a journal whose bytes all came
+from this very directory is removed, so the journals of another host stay: --dry-run shows both
 kinds. While the directory has no file to mirror, nothing is removed.
 
 If several workers share a directory, run one mirror for each, with a pattern such as --journal '*-worker2*.journal'. \
-The journals of files *.evlog.journal have the kind raw, those of other files *.journal the kind ops, and all others raw.")]
+Without --kind, a file *.journal other than *.evlog.journal must consist of file operations, as Wallaroo writes them, and is \
+refused otherwise. Give --kind raw for any other file of such a name.")]
 #[command(allow_missing_positional = true)]
 pub(super) struct Mirror {
     #[command(flatten)]
@@ -63,6 +65,10 @@ pub(super) struct Mirror {
     /// Pattern for the names of journal files: * matches any characters, ? matches one
     #[arg(long, value_name = "GLOB", default_value = "*.journal")]
     journal: NamePattern,
+    /// How a restore treats the files: `ops` replays them as file operations, `raw` only writes them back [default: ops for
+    /// *.journal except *.evlog.journal, otherwise raw]
+    #[arg(long, value_parser = arguments::journal_kind, value_name = "ops|raw")]
+    kind: Option<JournalKind>,
     /// Copy the files as they are now, wait until everything is durable, and end
     #[arg(long)]
     once: bool,
@@ -135,6 +141,7 @@ impl Mirror {
             worker: worker.clone(),
             directory: self.directory.clone(),
             pattern: self.journal.clone(),
+            kind: self.kind,
             once: self.once,
             steal: self.steal,
             adopt: self.adopt,
@@ -145,24 +152,35 @@ impl Mirror {
 
 /// How a mirror ended, if not by its own fault.
 enum Ended {
-    /// Everything that was sent is durable.
+    /// What the files had is durable.
     Through,
-    /// Something that was sent is not durable yet, and was not waited for any longer.
+    /// Some of it is not known to be durable, and was not waited for any longer.
     Late,
 }
 
-/// Ends the mirror after a signal: stops reading, and waits until everything sent is durable. Does not wait longer than
-/// `--timeout`, nor after a second signal.
+/// Ends the mirror after a signal: waits until what the files have now is durable. Gives up at a second signal, and after
+/// `--timeout` unless a file is being compared, which takes as long as the file is large.
 async fn drain(
     context: &Context,
     mirror: &mut DirMirror,
     signals: &mut Signals,
 ) -> Result<Ended, MirrorError> {
     mirror.stop();
+    let view = mirror.view();
+    let overdue = async {
+        let mut compared = None;
+        loop {
+            time::sleep(context.timeout).await;
+            let now = view.comparison();
+            if std::mem::replace(&mut compared, now) == now {
+                break;
+            }
+        }
+    };
     tokio::select! {
         biased;
         ended = mirror.ended() => ended.map(|()| Ended::Through),
         () = signals.next() => Ok(Ended::Late),
-        () = time::sleep(context.timeout) => Ok(Ended::Late),
+        () = overdue => Ok(Ended::Late),
     }
 }

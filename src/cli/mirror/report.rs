@@ -399,12 +399,14 @@ fn of_missing_files(snapshot: &MirrorSnapshot, skipped: usize) -> Option<Failure
 }
 
 fn late(worker: &WorkerRef, snapshot: &MirrorSnapshot) -> Failure {
-    let lag = snapshot.lag_bytes();
-    let message = format!(
-        "stopped before everything read from worker {worker}'s files was durable: {lag} bytes are not confirmed as durable"
-    );
+    let message = match snapshot.lag_bytes() {
+        0 => format!("stopped before worker {worker}'s files were compared with the cluster's"),
+        lag => format!(
+            "stopped before everything in worker {worker}'s files was durable: {lag} bytes are not confirmed as durable"
+        ),
+    };
     let failure = Failure::new(Exit::Timeout, message)
-        .try_next("the same command again, which goes on where the cluster's journals end");
+        .try_next("the same command with --once, which goes on where the cluster's journals end");
     Failure {
         effect: Some(Effect::Unknown),
         ..failure

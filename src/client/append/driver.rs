@@ -324,6 +324,7 @@ impl Driver {
             // The current leader has what the journal has. Anything more that an earlier leader had is lost, and is sent again.
             state.progress.written = session.tail;
             state.opened.get_or_insert(session.tail);
+            state.writer = Some(session.token.writer);
             state.is_full &= session.tail < self.makes_room.until();
             state.is_refused = false;
             state.phase = AppendPhase::Streaming {

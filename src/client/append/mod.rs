@@ -120,6 +120,8 @@ struct StreamState {
     phase: AppendPhase,
     /// The tail at which the first successful session began.
     opened: Option<Offset>,
+    /// The writer of the last open that was answered.
+    writer: Option<Writer>,
     /// Whether the cluster takes no new data, as far as the stream knows.
     is_full: bool,
     /// Whether that is why the stream has no session at the moment.
@@ -181,6 +183,7 @@ impl AppendStream {
                 progress: AppendProgress::default(),
                 phase: AppendPhase::Opening,
                 opened: None,
+                writer: None,
                 is_full: false,
                 is_refused: false,
             })
@@ -331,6 +334,12 @@ impl AppendWatch {
     #[must_use]
     pub fn phase(&self) -> AppendPhase {
         self.receiver.borrow().phase.clone()
+    }
+
+    /// The stream's writer number, which changes with each session.
+    #[must_use]
+    pub fn writer(&self) -> Option<Writer> {
+        self.receiver.borrow().writer
     }
 
     /// Whether the cluster takes no new data, as far as the stream knows.

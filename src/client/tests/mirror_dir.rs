@@ -24,6 +24,7 @@ pub(super) fn options(directory: &Path) -> MirrorOptions {
         worker: worker(),
         directory: directory.to_owned(),
         pattern: "*.journal".parse().unwrap(),
+        kind: Some(JournalKind::Raw),
         once: false,
         steal: false,
         adopt: false,
@@ -122,7 +123,7 @@ async fn once_copies_what_is_there_and_goes_on_where_the_journal_ends() {
         .map(|(n, f)| (n.as_str(), f.kind))
         .collect();
     let expected = [
-        ("a.journal", JournalKind::Ops),
+        ("a.journal", JournalKind::Raw),
         ("empty.evlog.journal", JournalKind::Raw),
     ];
     assert_eq!(files, expected);
@@ -465,22 +466,29 @@ async fn growth_and_new_files_are_noticed_when_they_come() {
 }
 
 #[tokio::test]
-async fn more_files_than_streams_take_turns() {
+async fn more_files_than_streams_take_turns_also_after_the_stop() {
     let cluster = FakeCluster::start(1).await;
     let dir = tempfile::tempdir().unwrap();
     let names: Vec<_> = (0..40).map(|n| format!("{n}.journal")).collect();
     for name in &names {
         append(&dir.path().join(name), b"0123456789");
     }
-    let mirror = DirMirror::start(&cluster.client(&[0]), options(dir.path()));
+    let mut mirror = DirMirror::start(&cluster.client(&[0]), options(dir.path()));
     until(&mirror, "all", |s| s.durable_bytes() == 400).await;
     for name in &names {
         append(&dir.path().join(name), b"abc");
     }
     until(&mirror, "all again", |s| s.durable_bytes() == 520).await;
     for name in &names {
-        assert_eq!(cluster.journal(&journal(name)).0, b"0123456789abc");
+        append(&dir.path().join(name), b"!");
     }
+    append(&dir.path().join("last.journal"), b"new");
+    mirror.stop();
+    mirror.ended().await.unwrap();
+    for name in &names {
+        assert_eq!(cluster.journal(&journal(name)).0, b"0123456789abc!");
+    }
+    assert_eq!(cluster.journal(&journal("last.journal")).0, b"new");
 }
 
 #[tokio::test]
@@ -513,7 +521,7 @@ async fn a_journal_of_the_other_kind_and_a_bad_name_are_told_of() {
     let cluster = FakeCluster::start(1).await;
     let client = cluster.client(&[0]);
     let (epoch, _) = client.open_worker(&worker(), None).await.unwrap();
-    let (name, kind) = (journal("a.journal"), JournalKind::Raw);
+    let (name, kind) = (journal("a.journal"), JournalKind::Ops);
     let options = AppendOptions::of(&client);
     let stream = AppendStream::open(&client, &name, kind, epoch, None, options).await;
     stream.unwrap().close().await.unwrap();
@@ -526,7 +534,7 @@ async fn a_journal_of_the_other_kind_and_a_bad_name_are_told_of() {
     let snapshot = mirror.view().snapshot();
     let fault = fault(&snapshot, "a.journal").unwrap();
     assert!(
-        fault.to_string().contains("is of kind raw, not ops"),
+        fault.to_string().contains("is of kind ops, not raw"),
         "{fault}"
     );
     let refused: Vec<_> = snapshot.refused.keys().map(String::as_str).collect();

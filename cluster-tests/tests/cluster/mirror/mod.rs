@@ -1,5 +1,6 @@
 //! `dos-cluster mirror` as a process of its own, beside files that grow, while nodes and the mirror itself are killed.
 
+mod content;
 mod replaced;
 
 use std::{
@@ -90,7 +91,7 @@ impl Mirror {
         let log = OpenOptions::new().create(true).append(true).open(&stderr);
         let mut command = cli::command();
         command
-            .args(["mirror", "--job", "job", "--worker", "w"])
+            .args(["mirror", "--job", "job", "--worker", "w", "--kind=raw"])
             .arg(dir)
             .args(flags)
             .env("DOS_CLUSTER_ENDPOINTS", cluster.endpoints())
@@ -169,9 +170,18 @@ fn progress(line: &str) -> Option<(u64, u64)> {
 }
 
 /// The mirror's command with `--once`, as a word list.
-fn once(dir: &Path) -> [&str; 7] {
+fn once(dir: &Path) -> [&str; 8] {
     let dir = dir.to_str().unwrap();
-    ["mirror", "--job", "job", "--worker", "w", dir, "--once"]
+    [
+        "mirror",
+        "--job",
+        "job",
+        "--worker",
+        "w",
+        dir,
+        "--once",
+        "--kind=raw",
+    ]
 }
 
 #[tokio::test(flavor = "multi_thread")]

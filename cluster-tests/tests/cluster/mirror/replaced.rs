@@ -61,16 +61,27 @@ async fn delete_removes_only_what_was_mirrored_from_this_directory() {
         std::fs::remove_file(&damaged.path).unwrap();
         let shared = file(&dir, "e", 6);
         let _ = cluster.cli(&copy).await.done();
+        let mut crashed = file(&dir, "g", 8);
+        let mirror = Mirror::start(&cluster, &dir, &[&flags[..], &["--journal=g*"]].concat());
+        crashed.grow(1);
+        crashed.arrives(&cluster).await;
+        drop(mirror);
 
-        phase("another host continues a file, which is removed here");
+        phase("another host continues files, which are removed here, one after a crash");
         let elsewhere = cluster.dir().join("elsewhere");
         let mut longer = file(&elsewhere, "e", 6);
         longer.grow(1);
-        let _ = cluster.cli(&once(&elsewhere)).await.done();
+        let mut continued = file(&elsewhere, "g", 8);
+        continued.grow(2);
+        let _ = cluster
+            .cli(&with(&once(&elsewhere), "--steal"))
+            .await
+            .done();
         std::fs::remove_file(&shared.path).unwrap();
+        std::fs::remove_file(&crashed.path).unwrap();
         file(&dir, "f", 7);
         let _ = cluster.cli(&copy).await.done();
-        for kept in old.iter().chain([&damaged, &longer]) {
+        for kept in old.iter().chain([&damaged, &longer, &continued]) {
             kept.arrives(&cluster).await;
         }
         cluster.finish().await;
@@ -83,7 +94,7 @@ async fn a_read_only_volume_is_mirrored_and_still_fenced_by_a_takeover() {
     let dir = cluster.dir().join("volume");
     let mut log = file(&dir, "a", 1);
     std::fs::create_dir(dir.join("lost+found")).unwrap();
-    let script = r#"mount --bind -o ro "$1" "$1"; "$BIN" mirror --job job --worker w --journal '*' --once "$@""#;
+    let script = r#"mount --bind -o ro "$1" "$1"; "$BIN" mirror --job job --worker w --journal '*' --kind raw --once "$@""#;
     let copy = async |flags: &[&str]| {
         with_mounts(
             &cluster.endpoints(),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::{
     epoch,
-    file::History,
+    file::RemoteJournal,
     status::{FilePhase, MirrorSnapshot},
 };
 use crate::{
@@ -20,19 +20,20 @@ pub(super) struct Audit {
     pub(super) cluster: String,
     /// The newest epoch under which a journal was opened.
     pub(super) epoch: Option<Epoch>,
-    /// The journals, with their tails.
-    pub(super) journals: BTreeMap<JournalName, (History, Offset)>,
+    pub(super) journals: BTreeMap<JournalName, RemoteJournal>,
 }
 
 impl Audit {
     pub(super) async fn of(client: &Client, worker: &WorkerRef) -> Result<Self, ClientError> {
-        let listed = match client
+        let (listed, log_index) = match client
             .list_journals(None, Some(worker), Floor::Linearizable)
             .await
         {
-            Ok(listed) => listed.journals,
+            Ok(listed) => (listed.journals, listed.applied_index),
             Err(error) => match error.rejected() {
-                Some(Rejected::UnknownJob { .. } | Rejected::UnknownWorker { .. }) => Vec::new(),
+                Some(Rejected::UnknownJob { .. } | Rejected::UnknownWorker { .. }) => {
+                    (Vec::new(), 0)
+                }
                 _ => return Err(error),
             },
         };
@@ -41,14 +42,8 @@ impl Audit {
             .filter_map(|stat| Some(Epoch(stat.token?.epoch)))
             .max();
         let journals = listed.into_iter().filter_map(|stat| {
-            let history = History {
-                journal: stat.id,
-                cuts: stat.cuts,
-            };
-            Some((
-                JournalName::new(&stat.journal?.journal).ok()?,
-                (history, Offset(stat.tail)),
-            ))
+            let found = RemoteJournal::of(&stat, log_index);
+            Some((JournalName::new(&stat.journal?.journal).ok()?, found))
         });
         let journals = journals.collect();
         // Asked last, so that the list of a new cluster never comes with the id of the old one.
@@ -69,11 +64,7 @@ impl Audit {
                 FilePhase::Waiting { .. } | FilePhase::Streaming => false,
             };
             has_no_stream
-                && self
-                    .journals
-                    .get(name)
-                    .map_or(Offset::ZERO, |(_, tail)| *tail)
-                    < file.durable
+                && self.journals.get(name).map_or(Offset::ZERO, |it| it.tail) < file.durable
         });
         files.map(|(name, _)| name).collect()
     }

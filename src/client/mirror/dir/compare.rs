@@ -3,9 +3,9 @@
 use std::{io, sync::Arc};
 
 use super::{
-    super::content::{Sent, compare},
+    super::content::{Checksum, Sent, compare},
     fault::MirrorFault,
-    file::{FileMirror, History, RemoteJournal, Seen},
+    file::{FileMirror, History, RemoteJournal},
     recheck::find,
 };
 use crate::{
@@ -16,7 +16,7 @@ use crate::{
 
 impl FileMirror {
     /// Makes sure that the file begins with everything that the cluster has. What this mirror has sent or compared before is not
-    /// compared again: it is read again when the file has changed.
+    /// compared again: [`Recheck`](super::recheck::Recheck) reads it again.
     pub(super) async fn compare(
         &mut self,
         file: &Arc<File>,
@@ -77,21 +77,12 @@ impl FileMirror {
         Some((found.history, sent))
     }
 
-    /// Makes sure that what was sent is in the file, and not made of bytes of different times: if the file has changed since it was
-    /// compared, reads it again.
-    pub(super) async fn check_copy(
-        &mut self,
-        file: &Arc<File>,
-        sent: &Sent,
-    ) -> Result<(), MirrorFault> {
-        let failed = |error| ClientError::local("inspect", &self.path, error);
-        let seen = Seen::of(&file.metadata().map_err(failed)?);
-        self.recheck.saw(seen);
-        if self.recheck.is_due() {
-            let found = find(file, sent.checksum, |_| {}).await;
-            self.hold_to(found.map(|found| found.is_some()))?;
-        }
-        Ok(())
+    /// Makes sure at the mirror's end that what was sent is in the file, and not made of bytes of different times.
+    pub(super) async fn check_copy(&mut self, sent: Checksum) -> Result<(), MirrorFault> {
+        let (file, name) = (self.open_file()?, &self.journal.journal);
+        let done = |end| self.board.compared(name, end, sent.end);
+        let found = find(&file, sent, done).await;
+        self.hold_to(found.map(|found| found.is_some()))
     }
 
     /// Handles the end of a check whether what was sent is still in the file.

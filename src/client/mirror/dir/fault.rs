@@ -77,6 +77,20 @@ pub enum MirrorFault {
         /// Its journal.
         journal: JournalRef,
     },
+    /// The file is for an `ops` journal, and has bytes that are no record.
+    #[error(
+        "{} is no record of file operations from byte {at} on, so a restore could not replay it. \
+         To mirror files as they are, give --kind raw; if journal {journal} exists with the kind \
+         ops, first remove it with `dos-cluster journal rm`", .path.display()
+    )]
+    NoRecords {
+        /// The file.
+        path: PathBuf,
+        /// Its journal.
+        journal: JournalRef,
+        /// Where those bytes begin.
+        at: Offset,
+    },
     /// Somebody else has the journal open.
     #[error(
         "journal {journal} is being written by someone else (writer {writer}): stop that process \
@@ -217,7 +231,9 @@ impl MirrorFault {
         match self {
             // These are found before the journal is opened.
             Self::Shorter { .. } | Self::Different { .. } => Effect::None,
-            Self::Cut { .. } | Self::Replaced { .. } => Effect::Unknown,
+            // Nothing is sent before the first record is whole.
+            Self::NoRecords { at, .. } if *at == Offset::ZERO => Effect::None,
+            Self::Cut { .. } | Self::Replaced { .. } | Self::NoRecords { .. } => Effect::Unknown,
             Self::InUse { effect, .. } | Self::TakenOver { effect, .. } => *effect,
             Self::Client(error) => error.effect(),
         }

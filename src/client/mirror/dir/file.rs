@@ -11,6 +11,7 @@ use super::{
     },
     fault::MirrorFault,
     recheck::Recheck,
+    records::Records,
     slots::Slots,
     status::{Board, FilePhase},
     stopped,
@@ -18,7 +19,8 @@ use super::{
 };
 use crate::{
     client::{
-        AppendOptions, AppendPhase, AppendStream, Client, ClientError, Effect, retry::Backoff,
+        AppendOptions, AppendPhase, AppendStream, AppendWatch, Client, ClientError, Effect,
+        retry::Backoff,
     },
     domain::{Epoch, JournalKind, JournalRef, Offset, Rejected, Writer},
     env::{
@@ -26,14 +28,13 @@ use crate::{
         task,
         time::{self, Duration, Instant},
     },
+    pb,
 };
 
 /// Most bytes of a file that are sent and not durable yet.
 const WINDOW_BYTES: usize = 1 << 20;
 /// How long to wait before looking again at a journal that somebody else writes.
 const LOOK_AGAIN: Duration = Duration::from_millis(250);
-/// Longest beginning of a changed file that is read again when the mirror is stopped. The next mirror compares a longer one.
-const CHECKED_AT_STOP_MAX: Offset = Offset(64 << 20);
 /// How long a file that grows all the time may keep its stream when another file is waiting for one.
 const TURN: Duration = Duration::from_secs(10);
 
@@ -53,7 +54,7 @@ impl FileId {
     }
 }
 
-/// A file as the system describes it. Whoever changes its content changes one of these.
+/// A file as the system describes it. Whoever changes its content changes one of these, except through a mapping.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Seen {
     pub(super) id: FileId,
@@ -96,6 +97,7 @@ pub(super) struct FileMirror {
     /// What of the file is in the journal.
     pub(super) sent: Option<(History, Sent)>,
     pub(super) recheck: Recheck,
+    pub(super) records: Records,
     pub(super) sums: Arc<SentSums>,
     /// Whether the file may go: its journal follows it.
     pub(super) may_go: bool,
@@ -109,13 +111,28 @@ pub(super) struct History {
 }
 
 /// The state of a journal in the cluster.
-#[derive(Debug)]
+#[derive(Debug, Clone, Copy)]
 pub(super) struct RemoteJournal {
     pub(super) history: History,
     pub(super) tail: Offset,
-    writer: Writer,
-    appending: bool,
+    pub(super) writer: Writer,
+    pub(super) appending: bool,
     pub(super) log_index: u64,
+}
+
+impl RemoteJournal {
+    pub(super) fn of(stat: &pb::JournalStat, log_index: u64) -> Self {
+        Self {
+            history: History {
+                journal: stat.id,
+                cuts: stat.cuts,
+            },
+            tail: Offset(stat.tail),
+            writer: Writer(stat.token.map_or(0, |token| token.writer)),
+            appending: stat.appending,
+            log_index,
+        }
+    }
 }
 
 /// Why a stream was closed.
@@ -128,8 +145,8 @@ enum Closed {
 }
 
 impl FileMirror {
-    /// Mirrors the file until the mirror is stopped; with `once`, until the present content is durable. The reason why it stopped
-    /// is also in the status.
+    /// Mirrors the file until the content that it has at the mirror's stop is durable; with `once`, the present content. The reason
+    /// for a failure is also in the status.
     pub(super) async fn run(mut self) -> Result<(), MirrorFault> {
         let ended = self.take_turns().await;
         if matches!(ended, Err(MirrorFault::Replaced { .. })) && self.may_go && self.is_gone().await
@@ -155,19 +172,15 @@ impl FileMirror {
         found.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
     }
 
+    /// Whether the mirror copies only what the file has now, and not what is added meanwhile.
+    pub(super) fn is_ending(&self) -> bool {
+        self.once || *self.stop.borrow()
+    }
+
     async fn take_turns(&mut self) -> Result<(), MirrorFault> {
-        let mut stop = self.stop.clone();
         loop {
-            let slots = self.slots.clone();
-            let opened = async {
-                let slot = slots.take().await;
-                Ok::<_, MirrorFault>((slot, self.open().await?))
-            };
-            let (slot, feed) = tokio::select! {
-                biased;
-                () = stopped(&mut stop) => return Ok(()),
-                opened = opened => opened?,
-            };
+            let slot = self.slots.take().await;
+            let feed = self.open().await?;
             let name = &self.journal.journal;
             let watch = feed.watch();
             self.board
@@ -176,7 +189,7 @@ impl FileMirror {
             let durable = watch.progress().durable;
             drop(slot);
             let local = self.seen.borrow().map_or(durable, |seen| seen.length);
-            let phase = if durable >= local || self.once {
+            let phase = if durable >= local || ended == Closed::Done {
                 FilePhase::Durable
             } else {
                 FilePhase::Waiting { reason: None }
@@ -188,20 +201,34 @@ impl FileMirror {
         }
     }
 
-    /// Waits until the file is longer than what was sent; false when the mirror was stopped.
+    /// Waits until the file is longer than what was sent; false when the mirror was stopped, and the journal has all of the file.
     async fn has_grown(&mut self, sent: Offset) -> Result<bool, MirrorFault> {
         let checksum = self.sent.as_ref().map(|(_, sent)| sent.checksum);
+        let checksum = checksum.unwrap_or_default();
         loop {
             self.seen.mark_unchanged();
-            match self.look_at().await? {
-                length if length < sent => return Err(self.cut(length, sent)),
-                length if length > sent => return Ok(true),
-                _ => {}
+            let is_ending = self.is_ending();
+            let length = self.look_at().await?;
+            if length < sent {
+                return Err(self.cut(length, sent));
+            }
+            if length > sent {
+                let file = self.open_file()?;
+                if self.sendable(&file, length).await? > sent {
+                    return Ok(true);
+                }
+            }
+            if is_ending {
+                let _slot = self.slots.take().await; // bounds the open files
+                self.check_copy(checksum).await?;
+                self.board
+                    .phase(&self.journal.journal, FilePhase::Durable, None);
+                return Ok(false);
             }
             tokio::select! {
                 biased;
-                () = stopped(&mut self.stop) => return Ok(false),
-                same = self.recheck.next(&self.path, checksum.unwrap_or_default()) => self.hold_to(same)?,
+                () = stopped(&mut self.stop) => {}
+                same = self.recheck.next(&self.path, checksum) => self.hold_to(same)?,
                 changed = self.seen.changed() => if changed.is_err() {
                     return Ok(false);
                 },
@@ -234,10 +261,12 @@ impl FileMirror {
             if !found.appending || self.steal {
                 let file = self.open_file()?;
                 let sent = self.compare(&file, &found).await?;
+                let length = self.look_at().await?;
+                self.sendable(&file, length).await?;
                 match self.open_stream(&found).await {
                     Ok(stream) => {
                         self.note_new_journal(&found).await;
-                        self.note_durable(sent.checksum, true);
+                        self.note_durable(sent.checksum, &stream.watch());
                         self.sums.save_news().await;
                         return Ok(Feed::new(stream, file, self.path.clone(), sent));
                     }
@@ -266,20 +295,10 @@ impl FileMirror {
     async fn look(&self) -> Result<RemoteJournal, ClientError> {
         let found = stat(&self.client, &self.journal).await?;
         let stat = found.stat.unwrap_or_default();
-        let writer = stat.token.map_or(0, |token| token.writer);
-        Ok(RemoteJournal {
-            history: History {
-                journal: stat.id,
-                cuts: stat.cuts,
-            },
-            tail: Offset(stat.tail),
-            writer: Writer(writer),
-            appending: stat.appending,
-            log_index: found.applied_index,
-        })
+        Ok(RemoteJournal::of(&stat, found.applied_index))
     }
 
-    fn open_file(&mut self) -> Result<Arc<File>, MirrorFault> {
+    pub(super) fn open_file(&mut self) -> Result<Arc<File>, MirrorFault> {
         let failed = |what| move |error| (what, error);
         // To open a pipe would be to wait for its writer.
         if fs::metadata(&self.path).is_ok_and(|found| !found.is_file()) {
@@ -323,75 +342,86 @@ impl FileMirror {
 
     /// Streams the present content and what is added, and closes the stream once everything is durable.
     async fn stream(&mut self, mut feed: Feed) -> Result<Closed, MirrorFault> {
-        let (mut stop, mut watch) = (self.stop.clone(), feed.watch());
-        let (began, slots) = (Instant::now(), self.slots.clone());
-        // With `once`, the present content is copied, and not what is added meanwhile.
-        let mut goal = None;
-        let mut marked = feed.sent().checksum;
-        let closed = loop {
-            self.seen.mark_unchanged();
-            let length = self.look_at().await?;
-            let end = if self.once {
-                *goal.get_or_insert(length)
-            } else {
-                length
-            };
-            if length < end.max(feed.end()) {
-                return Err(self.cut(length, feed.end()));
-            }
-            let has_more = feed.end() < end;
-            if *stop.borrow() || (self.once && !has_more) {
-                break Closed::Done;
-            }
-            if !self.once && slots.are_wanted() && began.elapsed() >= TURN {
-                break Closed::GaveBack;
-            }
-            if let AppendPhase::Failed(error) = watch.phase() {
-                return Err(error.into());
-            }
-            let durable = watch.progress().durable;
-            let is_idle = !has_more && durable >= feed.end();
-            let sent = feed.sent().checksum;
-            if durable >= marked.end {
-                self.note_durable(marked, true);
-                marked = sent;
-            }
-            tokio::select! {
-                biased;
-                () = stopped(&mut stop) => {}
-                same = self.recheck.next(&self.path, sent), if !self.once => self.hold_to(same)?,
-                taken = feed.send(end), if has_more => match taken {
-                    Ok(()) => {}
-                    Err(FeedError::Changed) => return Err(self.replaced()),
-                    Err(FeedError::Client(error)) => return Err(error.into()),
-                },
-                changed = self.seen.changed(), if !has_more => if changed.is_err() {
-                    break Closed::Done;
-                },
-                _ = watch.changed(), if !has_more => {}
-                () = slots.wanted(), if is_idle => break Closed::GaveBack,
-                () = time::sleep_until(began + TURN), if !has_more && slots.are_wanted() => {}
-            }
-        };
-        let file = feed.file();
+        let (from, watch) = (feed.end(), feed.watch());
+        let closed = self.send(&mut feed).await?;
         let (_, sent) = feed.close().await?;
-        let is_last = closed == Closed::Done;
-        if self.once || (is_last && sent.checksum.end <= CHECKED_AT_STOP_MAX) {
-            self.check_copy(&file, &sent).await?;
+
+        // With `once`, a file of which nothing was sent has been compared just now.
+        let is_compared = self.once && sent.checksum.end == from && !self.recheck.looks_changed();
+        if closed == Closed::Done && !is_compared {
+            self.check_copy(sent.checksum).await?;
         }
-        self.note_durable(sent.checksum, !is_last);
+        self.note_durable(sent.checksum, &watch);
         if let Some((_, known)) = &mut self.sent {
             *known = sent;
         }
         Ok(closed)
     }
 
-    fn note_durable(&self, sent: Checksum, is_open: bool) {
+    /// Sends until there is a reason to close the stream.
+    async fn send(&mut self, feed: &mut Feed) -> Result<Closed, MirrorFault> {
+        let (mut stop, mut watch) = (self.stop.clone(), feed.watch());
+        let (began, slots) = (Instant::now(), self.slots.clone());
+        let mut goal = None;
+        let mut marked = feed.sent().checksum;
+        let (mut noted, mut writer) = (marked, None);
+        loop {
+            if watch.progress().durable >= marked.end {
+                noted = std::mem::replace(&mut marked, feed.sent().checksum);
+            }
+            self.note_durable(noted, &watch);
+            if writer.replace(watch.writer()) != Some(watch.writer()) {
+                self.sums.save_news().await;
+            }
+
+            self.seen.mark_unchanged();
+            let is_ending = self.is_ending();
+            let length = self.look_at().await?;
+            let end = match is_ending {
+                true => *goal.get_or_insert(length),
+                false => length,
+            };
+            if length < end.max(feed.end()) {
+                return Err(self.cut(length, feed.end()));
+            }
+            let end = self.sendable(&feed.file(), end).await?;
+            let has_more = feed.end() < end;
+            if is_ending && !has_more {
+                return Ok(Closed::Done);
+            }
+            if !is_ending && slots.are_wanted() && began.elapsed() >= TURN {
+                return Ok(Closed::GaveBack);
+            }
+            if let AppendPhase::Failed(error) = watch.phase() {
+                return Err(error.into());
+            }
+            let is_idle = !has_more && watch.progress().durable >= feed.end();
+            let sent = feed.sent().checksum;
+            tokio::select! {
+                biased;
+                () = stopped(&mut stop), if !is_ending => {}
+                same = self.recheck.next(&self.path, sent), if !is_ending => self.hold_to(same)?,
+                taken = feed.send(end), if has_more => match taken {
+                    Ok(()) => {}
+                    Err(FeedError::Changed) => return Err(self.replaced()),
+                    Err(FeedError::Client(error)) => return Err(error.into()),
+                },
+                changed = self.seen.changed(), if !has_more => if changed.is_err() {
+                    return Ok(Closed::Done);
+                },
+                _ = watch.changed(), if !has_more => {}
+                () = slots.wanted(), if is_idle => return Ok(Closed::GaveBack),
+                () = time::sleep_until(began + TURN), if !has_more && slots.are_wanted() => {}
+            }
+        }
+    }
+
+    fn note_durable(&self, sent: Checksum, stream: &AppendWatch) {
         if let Some((history, _)) = self.sent {
             let line = Line {
                 history,
                 sent,
-                is_open,
+                writer: stream.writer(),
             };
             self.sums.set(&self.journal.journal, line);
         }

@@ -13,6 +13,7 @@ use super::{
     gone::{GoneFile, missing},
     names::{NamePattern, Named, named, shown},
     recheck::Recheck,
+    records::Records,
     slots::Slots,
     status::{Board, FilePhase, MirrorSnapshot},
     stopped,
@@ -39,6 +40,8 @@ const GATHER: Duration = Duration::from_millis(50);
 const SAVE_EVERY: Duration = Duration::from_secs(30);
 /// How often the cluster is asked what it has.
 const AUDIT_EVERY: Duration = Duration::from_secs(10);
+/// How long a mirror that ends waits for the answer. In an outage, the cluster's earlier acknowledgements stand.
+const LAST_AUDIT_WITHIN: Duration = Duration::from_secs(2);
 
 /// Scans the directory and mirrors its files.
 #[derive(Debug)]
@@ -97,7 +100,7 @@ impl DirScanner {
         }
     }
 
-    /// Mirrors the directory until it is stopped; with `once`, until the present content is durable.
+    /// Mirrors the directory until the content that it has at the stop is durable; with `once`, the present content.
     pub(super) async fn run(mut self) -> Result<(), MirrorError> {
         // Watch before the first scan, so that no change is missed in between.
         let watch = if self.options.once {
@@ -106,7 +109,7 @@ impl DirScanner {
             Some(self.watch()?)
         };
         let mut scan = self.look(None).await?;
-        let directory = scan.directory;
+        let (directory, mut is_last) = (scan.directory, false);
         // Open the worker only when there is a file: a worker with nothing to mirror would hold back its job's recovery line.
         while scan.files.is_empty() {
             let is_refused = !scan.refused.is_empty();
@@ -124,22 +127,22 @@ impl DirScanner {
             } else {
                 no_file(directory_path, pattern)
             }));
-            self.wake(watch).await?;
-            if *self.stop.borrow() {
+            if is_last {
                 return Ok(());
             }
+            self.wake(watch).await?;
+            is_last = *self.stop.borrow();
             scan = self.look(Some(directory)).await?;
         }
         self.board.idle(None);
-        let Some(worker) = self.open_worker().await? else {
-            return Ok(());
-        };
+        let worker = self.open_worker().await?;
         self.take_in(scan, &worker);
         if let Some(watch) = &watch {
             self.follow(watch, directory, &worker).await?;
         }
-        while let Some(ended) = self.tasks.join_next().await {
-            check_takeover(ended)?;
+        self.join_files().await?;
+        if watch.is_some() && *self.stop.borrow() {
+            self.finish(directory, &worker).await?;
         }
         self.save(&worker).await;
         if watch.is_none() && self.settings.delete {
@@ -148,6 +151,24 @@ impl DirScanner {
                 .await?;
         }
         Ok(())
+    }
+
+    async fn join_files(&mut self) -> Result<(), MirrorError> {
+        while let Some(ended) = self.tasks.join_next().await {
+            check_takeover(ended)?;
+        }
+        Ok(())
+    }
+
+    /// After the stop, copies the files that have come since the last scan, and those that the cluster has lost.
+    async fn finish(&mut self, directory: FileId, worker: &Worker) -> Result<(), MirrorError> {
+        let audit = Audit::of(&self.client, &self.options.worker);
+        if let Ok(Ok(audit)) = time::timeout(LAST_AUDIT_WITHIN, audit).await {
+            self.settle(self.board.snapshot(), &audit, worker).await?;
+        }
+        let scan = self.look(Some(directory)).await?;
+        self.take_in(scan, worker);
+        self.join_files().await
     }
 
     /// Scans until the mirror is stopped, or all files have stopped: whoever started the mirror must be told that.
@@ -326,16 +347,11 @@ impl DirScanner {
         }
     }
 
-    /// Opens the worker, once the cluster answers; `None` when the mirror was stopped before that.
-    async fn open_worker(&mut self) -> Result<Option<Worker>, MirrorError> {
+    /// Opens the worker, once the cluster answers.
+    async fn open_worker(&self) -> Result<Worker, MirrorError> {
         let mut backoff = Backoff::of_streams();
         loop {
-            let opened = tokio::select! {
-                biased;
-                () = stopped(&mut self.stop) => return Ok(None),
-                opened = epoch::open_worker(&self.client, &self.options, &self.settings) => opened,
-            };
-            match opened {
+            match epoch::open_worker(&self.client, &self.options, &self.settings).await {
                 Ok(opened) => {
                     self.board.worker(Ok(opened.is_new));
                     if let Some(error) = opened.unrecorded {
@@ -351,11 +367,11 @@ impl DirScanner {
                     let state_dir = self.settings.state_dir(&self.options);
                     let sums =
                         SentSums::read(directory, state_dir, worker, opened.cluster.clone()).await;
-                    return Ok(Some(Worker {
+                    return Ok(Worker {
                         epoch: opened.epoch,
                         cluster: opened.cluster,
                         sums,
-                    }));
+                    });
                 }
                 Err(MirrorError::Client(error))
                     if !self.options.once && error.kind().is_outage() =>
@@ -364,11 +380,7 @@ impl DirScanner {
                 }
                 Err(error) => return Err(error),
             }
-            tokio::select! {
-                biased;
-                () = stopped(&mut self.stop) => return Ok(None),
-                () = time::sleep(backoff.pause()) => {}
-            }
+            time::sleep(backoff.pause()).await;
         }
     }
 
@@ -416,6 +428,7 @@ impl DirScanner {
             });
         }
         for (name, (kind, seen)) in scan.files {
+            let kind = self.options.kind.unwrap_or(kind);
             if self.board.is_gone(&name) {
                 self.forget(&name); // it is back, or another file has its name
             }
@@ -450,6 +463,7 @@ impl DirScanner {
             id: None,
             sent: None,
             recheck: Recheck::new(self.rechecks.clone()),
+            records: Records::default(),
             sums: worker.sums.clone(),
             may_go: self.settings.delete,
         };

@@ -1,7 +1,7 @@
 //! Finds the journals of files that are gone from the directory.
 //!
-//! A file is gone only if it was here: [`SentSums`] must list that very journal. Any other journal without a file may be the only
-//! copy of what another host had.
+//! A file is gone only if it was here: [`SentSums`] must list that very journal, and show that all of its bytes came from here. Any
+//! other journal without a file may be the only copy of what another host had.
 
 use std::{collections::BTreeSet, ffi::OsStr, io};
 
@@ -108,14 +108,16 @@ pub(super) async fn missing(
     // IMPORTANT: a file system that was unmounted or emptied takes no journals along.
     let is_intact = directory_id == sums.directory_id && names.iter().any(|name| matches(name));
     let mut missing = Missing::default();
-    for (journal, (history, tail)) in &audit.journals {
+    for (journal, found) in &audit.journals {
         let name = OsStr::new(journal.as_str());
         if !matches(name) || names.contains(name) {
             continue;
         }
-        // Bytes after the last ones from here are those of another writer.
-        let line = sums.get(journal, *history);
-        if !line.is_some_and(|line| line.is_open || *tail <= line.sent.end) {
+        // IMPORTANT: bytes after the recorded ones are from here only if no other writer has opened the journal since.
+        let is_from_here = sums.get(journal, found.history).is_some_and(|line| {
+            line.writer == Some(found.writer) || !found.appending && found.tail <= line.sent.end
+        });
+        if !is_from_here {
             missing.unseen.push(journal.clone());
         } else if is_intact {
             missing.gone.push(journal.clone());

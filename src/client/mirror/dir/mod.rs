@@ -5,9 +5,10 @@
 //! names     which files, and of what kind their journals are
 //! file      one file: wait for a turn -> look who writes -> compare -> stream what is there and what comes
 //! compare   whether the file begins with what the cluster has
+//! records   whether the file of an ops journal consists of records
 //! audit     asks the cluster what it has, every few seconds: it may have gone back, or be another one
 //! gone      removes the journals of files that were here and are gone, if that is asked for
-//! recheck   reads what was sent again, after the file has changed
+//! recheck   reads what was sent again, because it may have been changed in place
 //! epoch     under which epoch the directory is mirrored: the mirror of an incarnation that was taken over stays out
 //! sums      what of the files is in the cluster, for the next mirror of the directory
 //! slots     how many streams are open at a time
@@ -30,6 +31,7 @@ mod follow;
 mod gone;
 mod names;
 mod recheck;
+mod records;
 mod slots;
 mod status;
 mod sums;
@@ -51,7 +53,7 @@ pub use status::{FilePhase, FileStatus, MirrorSnapshot};
 
 use crate::{
     client::Client,
-    domain::{JournalName, WorkerRef},
+    domain::{JournalKind, JournalName, WorkerRef},
     env::task::{self, JoinHandle},
 };
 use follow::DirScanner;
@@ -70,6 +72,8 @@ pub struct MirrorOptions {
     pub directory: PathBuf,
     /// Which files are mirrored.
     pub pattern: NamePattern,
+    /// The kind of the files' journals. `None`: `ops` for `*.journal` except `*.evlog.journal`, and `raw` for all others.
+    pub kind: Option<JournalKind>,
     /// Copy the present content, and end. An outage is then waited for only as long as the client's timeout.
     pub once: bool,
     /// Also open journals that somebody else is writing; that writer is fenced.
@@ -208,7 +212,7 @@ impl DirMirror {
         }
     }
 
-    /// Stops reading the files. Bytes that were sent are still waited for: see [`DirMirror::ended`].
+    /// Makes the mirror copy what the files have now, and end: see [`DirMirror::ended`].
     pub fn stop(&self) {
         self.stop.send_replace(true);
     }
@@ -232,8 +236,8 @@ impl DirMirror {
         }
     }
 
-    /// Waits for the end. With `once`, that is when the content present at the start is durable; otherwise when the mirror was
-    /// stopped and everything sent is durable, or when every file has stopped by itself.
+    /// Waits for the end. With `once`, that is when the content present at the start is durable; otherwise when the content
+    /// present at the stop is durable, or when every file has stopped by itself.
     ///
     /// # Errors
     /// As [`DirMirror::next`].

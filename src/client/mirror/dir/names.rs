@@ -4,7 +4,7 @@ use std::{ffi::OsStr, fmt, os::unix::ffi::OsStrExt, str::FromStr};
 
 use super::epoch;
 use crate::{
-    client::identity,
+    client::{identity, volume::format::is_volume},
     domain::{JournalKind, JournalName, legacy, text::plain},
 };
 
@@ -109,6 +109,9 @@ pub(super) fn named(pattern: &NamePattern, name: &OsStr) -> Named {
         return Named::Refused("it is not UTF-8".into());
     };
     match JournalName::new(text) {
+        Ok(journal) if is_volume(&journal) || identity::is_own_name(name.as_bytes()) => {
+            Named::Refused("dos-cluster reserves this name, so no restore would return it".into())
+        }
         Ok(journal) => Named::Journal(journal, legacy::kind_by_name(text)),
         Err(error) => Named::Refused(error.to_string()),
     }
@@ -185,7 +188,9 @@ mod tests {
         assert_eq!(named(".dos-mirror-w@x.journal"), Named::Other);
         assert_eq!(named(".dos-mirror-w@job.new"), Named::Other);
         assert_eq!(named(".dos-mirror-%sent-w@job"), Named::Other);
-        assert!(matches!(named("a\nb"), Named::Refused(_)));
+        for name in ["a\nb", "dos-run.store", ".dos-fold.a"] {
+            assert!(matches!(named(name), Named::Refused(_)), "{name}");
+        }
         let no_text = OsString::from_vec(b"a\xff".to_vec());
         let refused = super::named(&"*".parse().unwrap(), &no_text);
         assert!(matches!(refused, Named::Refused(_)), "{refused:?}");

@@ -1,7 +1,10 @@
-//! Reads again what was sent of a file, after the file has changed.
+//! Reads again what was sent of a file, because it may have been changed in place.
 //!
 //! The system tells that a file has changed, but not where. If it has only grown, its beginning still has the checksum of what was
 //! sent. One file is read at a time, and a file at most 2 % of the time, however large it is.
+//!
+//! A write through a mapping may change no timestamp: on tmpfs none does, and elsewhere only the first to a clean page. So a file
+//! that looks unchanged is read too, with pauses that double.
 
 use std::{io, path::Path, sync::Arc};
 
@@ -24,6 +27,8 @@ use crate::{
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// How many times as long as a check the pause after it is.
 const PAUSE_FACTOR: u32 = 50;
+/// How often the pause doubles while a file looks unchanged. The shortest one then reaches 17 minutes.
+const DOUBLINGS_MAX: u32 = 10;
 /// Bytes read at a time.
 const BLOCK_BYTES: u64 = 256 * 1024;
 /// Bytes read before other work gets the thread.
@@ -37,7 +42,11 @@ pub(super) struct Recheck {
     compared: Option<Seen>,
     /// The file as it was last seen.
     latest: Option<Seen>,
-    earliest: Instant,
+    /// The end of the last check, and the least pause after it.
+    ended: Instant,
+    pause: Duration,
+    /// How often that pause is doubled if the file looks unchanged.
+    doublings: u32,
     running: JoinSet<Checked>,
 }
 
@@ -55,7 +64,9 @@ impl Recheck {
             turns,
             compared: None,
             latest: None,
-            earliest: Instant::now() + PAUSE_MIN,
+            ended: Instant::now(),
+            pause: PAUSE_MIN,
+            doublings: 1,
             running: JoinSet::new(),
         }
     }
@@ -71,22 +82,22 @@ impl Recheck {
         self.latest
     }
 
-    /// Whether the file has changed since its content was last compared.
-    pub(super) fn is_due(&self) -> bool {
+    /// Whether the file's metadata have changed since its content was last compared.
+    pub(super) fn looks_changed(&self) -> bool {
         self.compared != self.latest
     }
 
-    /// Waits until the file has changed and may be read again; then returns whether it still begins with `sent`. Cancelling this
+    /// Waits until the file is due to be read again; then returns whether it still begins with `sent`. Cancelling this
     /// loses nothing.
     ///
     /// # Errors
     /// The system's error, when the file cannot be read.
     pub(super) async fn next(&mut self, path: &Path, sent: Checksum) -> io::Result<bool> {
         if self.running.is_empty() {
-            if !self.is_due() {
-                return std::future::pending().await;
+            if self.looks_changed() {
+                self.doublings = 0;
             }
-            time::sleep_until(self.earliest).await;
+            time::sleep_until(self.ended + self.pause.saturating_mul(1 << self.doublings)).await;
             let (path, turns, file) = (path.to_owned(), self.turns.clone(), self.latest);
             self.running.spawn(async move {
                 let _turn = turns.take().await;
@@ -112,7 +123,8 @@ impl Recheck {
             _ => return std::future::pending().await, // the runtime goes down
         };
         let pause = checked.began.elapsed().saturating_mul(PAUSE_FACTOR);
-        self.earliest = Instant::now() + pause.max(PAUSE_MIN);
+        (self.ended, self.pause) = (Instant::now(), pause.max(PAUSE_MIN));
+        self.doublings = DOUBLINGS_MAX.min(self.doublings + 1);
         self.compared = checked.file;
         checked.is_same
     }

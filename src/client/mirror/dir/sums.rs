@@ -3,16 +3,16 @@
 //!
 //! ```text
 //! # ...                      comments
-//! format 1
+//! format 2
 //! cluster 0123456789abcdef   the cluster's id
 //! directory ID               the mirrored directory; earlier releases wrote no such line
-//! sent JOURNAL CUTS END CRC32C NAME
-//! open JOURNAL CUTS END CRC32C NAME   the same while more may have been sent
+//! sent JOURNAL CUTS END CRC32C WRITER NAME
 //! ```
 //!
 //! There is one line for each file: the number of its journal and how often that was cut, which tell whether the journal still has the
-//! same bytes; then how many bytes are meant, and their checksum. It is safe to lose: a file that is not listed, or that does not
-//! fit, is compared with its journal, and a journal that is not listed is never removed.
+//! same bytes; then how many bytes are known to be durable, their checksum, and the mirror's writer number, or 0. The file is safe to
+//! lose: a file that is not listed, or that does not fit, is compared with its journal, and a journal that is not listed is never
+//! removed. Format 1 has no `WRITER`, and may have `open` for `sent`.
 
 use std::{
     cmp::Reverse,
@@ -27,7 +27,7 @@ use super::{super::content::Checksum, epoch, file::History};
 use crate::{
     client::{ClientError, small_file},
     domain::{
-        JournalName, Offset, WorkerRef,
+        JournalName, Offset, WorkerRef, Writer,
         limits::{JOURNALS_PER_WORKER_MAX, NAME_BYTES_MAX},
     },
     env::{fs, sync::Mutex, task},
@@ -36,12 +36,12 @@ use crate::{
 /// Longest file that is read, in bytes.
 const FILE_BYTES_MAX: usize = 1 << 20;
 /// Longest line, in bytes, without the name.
-const NUMBERS_BYTES_MAX: usize = 80;
+const NUMBERS_BYTES_MAX: usize = 100;
 const _: () = assert!(
     (JOURNALS_PER_WORKER_MAX + 1) * (NAME_BYTES_MAX + NUMBERS_BYTES_MAX) < FILE_BYTES_MAX,
     "a line for each journal fits"
 );
-const FORMAT: &str = "1";
+const FORMAT: &str = "2";
 
 type Lines = BTreeMap<JournalName, Line>;
 
@@ -50,8 +50,8 @@ type Lines = BTreeMap<JournalName, Line>;
 pub(super) struct Line {
     pub(super) history: History,
     pub(super) sent: Checksum,
-    /// Whether the mirror may have sent more.
-    pub(super) is_open: bool,
+    /// The mirror's last writer of the journal, which may have sent more.
+    pub(super) writer: Option<Writer>,
 }
 
 /// What of a directory's files is in the cluster.
@@ -124,11 +124,9 @@ impl SentSums {
     }
 
     pub(super) fn set(&self, name: &JournalName, line: Line) {
-        let was_open = self
-            .get(name, line.history)
-            .is_some_and(|line| line.is_open);
+        let writer = self.get(name, line.history).map(|it| it.writer);
         let mut known = self.known.lock();
-        known.has_news |= !was_open;
+        known.has_news |= writer != Some(line.writer);
         known.own.insert(name.clone(), Some(line));
     }
 
@@ -184,10 +182,10 @@ impl SentSums {
             self.cluster, self.directory_id
         );
         for (name, line) in lines {
-            let word = if line.is_open { "open" } else { "sent" };
+            let writer = line.writer.map_or(0, |it| it.0);
             let History { journal, cuts } = line.history;
             let Checksum { end, crc32c } = line.sent;
-            text += &format!("{word} {journal} {cuts} {end} {crc32c:08x} {name}\n");
+            text += &format!("sent {journal} {cuts} {end} {crc32c:08x} {writer} {name}\n");
         }
         if text == saved {
             return Ok(());
@@ -222,18 +220,18 @@ fn parse(text: &str, cluster: &str, directory_id: &str) -> Option<Lines> {
         .lines()
         .filter(|line| !line.starts_with('#'))
         .peekable();
-    let is_ours = lines.next()? == format!("format {FORMAT}")
-        && lines.next()?.strip_prefix("cluster ")? == cluster
+    let has_writers = match lines.next()?.strip_prefix("format ")? {
+        "1" => false,
+        FORMAT => true,
+        _ => return None,
+    };
+    let is_ours = lines.next()?.strip_prefix("cluster ")? == cluster
         && lines
             .next_if(|line| line.starts_with("directory "))
             .is_none_or(|line| line == format!("directory {directory_id}"));
     let line = |line: &str| {
-        let mut words = line.splitn(6, ' ');
-        let is_open = match words.next()? {
-            "open" => true,
-            "sent" => false,
-            _ => return None,
-        };
+        let mut words = line.splitn(6 + usize::from(has_writers), ' ');
+        words.next().filter(|it| matches!(*it, "sent" | "open"))?;
         let mut number = || words.next()?.parse::<u64>().ok();
         let history = History {
             journal: number()?,
@@ -241,12 +239,16 @@ fn parse(text: &str, cluster: &str, directory_id: &str) -> Option<Lines> {
         };
         let end = Offset(number()?);
         let crc32c = u32::from_str_radix(words.next()?, 16).ok()?;
+        let writer = match has_writers {
+            true => words.next()?.parse().ok()?,
+            false => 0,
+        };
         Some((
             words.next()?.parse().ok()?,
             Line {
                 history,
                 sent: Checksum { end, crc32c },
-                is_open,
+                writer: (writer > 0).then_some(Writer(writer)),
             },
         ))
     };
@@ -269,7 +271,7 @@ mod tests {
                 end: Offset(end),
                 crc32c: 0xa,
             },
-            is_open: false,
+            writer: Some(Writer(3)),
         }
     }
 
@@ -302,15 +304,22 @@ mod tests {
 
     #[test]
     fn the_file_of_an_earlier_release_is_read() {
-        let lines = parse("format 1\ncluster x\nsent 7 1 5 0000000a n\n", "x", "d");
-        assert_eq!(lines, Some([("n".parse().unwrap(), sent(5))].into()));
+        for word in ["sent", "open"] {
+            let text = format!("format 1\ncluster x\n{word} 7 1 5 0000000a 3 n\n");
+            let line = Line {
+                writer: None,
+                ..sent(5)
+            };
+            let lines = [("3 n".parse().unwrap(), line)];
+            assert_eq!(parse(&text, "x", "d"), Some(lines.into()));
+        }
     }
 
     #[test]
     fn a_damaged_file_is_as_good_as_none() {
         for bad in [
             "",
-            "format 2\ncluster x\n",
+            "format 3\ncluster x\n",
             "format 1\n",
             "format 1\ncluster x\nsent 1 2 3 0000000a\n",
             "format 1\ncluster x\nsent 1 2 -3 0000000a n\n",
