@@ -183,13 +183,13 @@ async fn a_checkpoint_that_one_worker_lost_is_not_the_line_and_the_job_is_restor
     let whole = restore(&["--worker", "a"]).await.done();
     assert!(!whole.stderr.contains("--all"), "{whole:?}");
     assert_eq!(restored(&to, "a").0, 43);
-    let lacking = restore(&["--worker", "b"]).await.done().stderr;
-    for said in [
+    let said = [
         "wallaroo/a has completed checkpoint 0:43",
         "dos-cluster restore --job wallaroo --all",
-    ] {
-        assert!(lacking.contains(said), "no {said:?} in {lacking}");
-    }
+    ];
+    let _ = restore(&["--worker", "b"]).await.exits_with(4, &said);
+    let nearest = restore(&["--worker", "b", "--nearest"]).await;
+    let _ = nearest.exits_with(0, &said);
     assert_eq!(restored(&to, "b").0, 42);
 
     phase("the whole job is restored at the line");

@@ -103,6 +103,7 @@ impl Restore {
         options.map = self.map.iter().map(utf8_rule).collect::<Result<_, _>>()?;
         options.prefix = self.prefix;
         options.native = self.native;
+        options.nearest = self.nearest;
         options.allow_empty = self.allow_empty;
         options.skip_run_workers = self.skip_run_workers;
         options.consent = consent::for_rollback(self.yes);

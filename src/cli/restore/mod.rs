@@ -113,8 +113,8 @@ pub(super) struct Restore {
     /// [default: latest; with --all, line]
     #[arg(long, value_name = "latest|line|ID|TIME|NAME", value_parser = when::at)]
     at: Option<At>,
-    /// If the state at the time of --at is not known, take the closest earlier one
-    #[arg(long, requires = "at", requires = "copy")]
+    /// Take the closest earlier state if the cluster lacks the one at the time of --at, or the one that a legacy worker's job needs
+    #[arg(long)]
     nearest: bool,
     /// Restore the state of the rollback with this rollback epoch, as `job rollback` printed it;
     /// refused if that rollback is over
@@ -313,6 +313,7 @@ impl Restore {
             map: self.map.iter().map(utf8_rule).collect::<Result<_, _>>()?,
             prefix: self.prefix,
             native: self.native,
+            nearest: self.nearest,
             endpoint,
             consent: consent::for_takeover(self.yes),
             ..RestoreOptions::new(worker.clone(), self.to, by)

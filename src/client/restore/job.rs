@@ -45,6 +45,8 @@ pub struct JobRestoreOptions {
     pub prefix: Option<String>,
     /// As in [`RestoreOptions::native`].
     pub native: bool,
+    /// As in [`RestoreOptions::nearest`].
+    pub nearest: bool,
     /// As in [`RestoreOptions::by`].
     pub by: String,
     /// As in [`RollbackOptions::allow_empty`].
@@ -69,6 +71,7 @@ impl JobRestoreOptions {
             map: Vec::new(),
             prefix: None,
             native: false,
+            nearest: false,
             by: by.into(),
             allow_empty: false,
             skip_run_workers: false,
@@ -121,6 +124,7 @@ impl JobRestoreOptions {
                 alone: true,
                 ..self.consent
             },
+            nearest: self.nearest,
             ..RestoreOptions::new(worker.clone(), &self.to, &self.by)
         }
     }

@@ -39,6 +39,8 @@ pub struct RestoreOptions {
     pub prefix: Option<String>,
     /// Restore it as a native worker, even if its journals are named like those of a legacy one.
     pub native: bool,
+    /// Restore a legacy worker even if the cluster has only an earlier state of it, or of its job, than the job needs.
+    pub nearest: bool,
     /// The addresses of a legacy worker's new incarnation, in the roles `control` and `data`: they are written to its address
     /// files, and set by the takeover. Refused for any other worker.
     pub endpoint: Option<Addresses>,
@@ -65,6 +67,7 @@ impl RestoreOptions {
             map: Vec::new(),
             prefix: None,
             native: false,
+            nearest: false,
             endpoint: None,
             consent: Consent::default(),
             by: by.into(),

@@ -74,6 +74,16 @@ impl Job {
         self.cli(&line).await
     }
 
+    /// The restore is refused with these words and without effect, and succeeds with `--nearest`.
+    async fn restores_only_the_nearest(&self, to: &str, flags: &str, said: &str) {
+        let before = self.listed().await;
+        let refused = self.restore(to, flags).await;
+        let _ = refused.exits_with(4, &[said, "--nearest"]);
+        assert_eq!(self.listed().await, before);
+        let nearest = self.restore(to, &format!("{flags} --nearest")).await;
+        let _ = nearest.exits_with(0, &[said]);
+    }
+
     fn restored(&self, to: &str, name: &'static str, number: u64) -> String {
         let state = StandIn::new(name, &self.dir(to)).state_at(number);
         state.unwrap_or_default()
@@ -124,6 +134,48 @@ async fn an_initializer_that_is_behind_its_job_is_restored_only_with_all_workers
     job.run(&moved, 6..=7, "again").await;
     let _ = job.restore("b", "--worker worker2").await.done();
     assert_eq!(job.restored("b", "worker2", 7), "again 7");
+    job.cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_worker_that_would_load_a_discarded_checkpoint_is_restored_only_with_all_workers() {
+    let job = Job::new().await;
+    job.begin(3).await;
+    job.run(&job.workers, 1..=5, "first").await;
+    let [initializer, worker2, worker3] = &job.workers;
+    job.run(&job.workers[1..2], 6..=7, "discarded").await;
+    worker3.write_checkpoint(6, "discarded");
+    job.send(worker3).await;
+    let again = async |worker: &StandIn, number| {
+        worker.write_checkpoint(number, "second");
+        worker.call_complete_after(1, number);
+        job.send(worker).await;
+    };
+    let is_refused = async |flags: &str| {
+        let before = job.listed().await;
+        let said = ["the discarded one", RESTORE_ALL];
+        let _ = job.restore("a", flags).await.exits_with(4, &said);
+        assert_eq!(job.listed().await, before);
+    };
+
+    phase("the job uses 6 again, and the cluster has only the others' first one");
+    job.workers.iter().for_each(StandIn::roll_back);
+    again(initializer, 6).await;
+    is_refused("--worker worker2").await;
+    is_refused("--worker worker3").await;
+
+    phase("it has both, also of the number at which the discarded ones end");
+    for number in [6, 7] {
+        again(worker2, number).await;
+        is_refused("--worker worker2").await;
+    }
+    again(initializer, 7).await;
+    is_refused("--worker worker2 --copy").await;
+    is_refused("--worker worker2 --nearest").await;
+
+    let _ = job.restore("all", "--all").await.done();
+    assert_eq!(job.restored("all", "worker2", 5), "first 5");
+    assert_eq!(job.restored("all", "worker2", 6), "");
     job.cluster.finish().await;
 }
 
@@ -331,9 +383,8 @@ async fn a_worker_whose_gateway_was_down_since_the_last_run_is_not_silently_rest
         } else {
             "--all"
         };
-        let restored = job.restore("a", flags).await.done();
         let said = format!("only an earlier run of wallaroo/{}", NAMES[behind]);
-        assert!(restored.stderr.contains(&said), "{restored:?}");
+        job.restores_only_the_nearest("a", flags, &said).await;
         job.cluster.finish().await;
     }
 }
@@ -362,7 +413,7 @@ async fn a_worker_that_has_left_does_not_take_a_removed_job_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restore_of_the_job_warns_of_a_worker_whose_new_run_has_missed_the_cluster() {
+async fn a_job_is_not_restored_without_a_worker_whose_new_run_has_missed_the_cluster() {
     let job = Job::new().await;
     job.begin(2).await;
     job.run(&job.workers[..2], 1..=2, "old").await;
@@ -374,9 +425,8 @@ async fn a_restore_of_the_job_warns_of_a_worker_whose_new_run_has_missed_the_clu
     job.workers[0].save_workers(&NAMES[..2]);
     job.run(&job.workers[..1], 1..=3, "new").await;
 
-    let restored = job.restore("all", "--all").await.done();
     let said = "wallaroo/worker2 is a worker of the job at the restored checkpoint";
-    assert!(restored.stderr.contains(said), "{restored:?}");
+    job.restores_only_the_nearest("all", "--all", said).await;
     job.cluster.finish().await;
 }
 

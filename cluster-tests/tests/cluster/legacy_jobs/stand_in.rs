@@ -147,8 +147,16 @@ impl StandIn {
     }
 
     pub(super) fn call_complete(&self, number: u64) {
-        let entry = [number, number, 0].map(u64::to_be_bytes).concat();
+        self.call_complete_after(0, number);
+    }
+
+    pub(super) fn call_complete_after(&self, rollbacks: u64, number: u64) {
+        let entry = [number, number, rollbacks].map(u64::to_be_bytes).concat();
         self.write("checkpoint_ids", 0, &entry);
+    }
+
+    pub(super) fn roll_back(&self) {
+        self.log(&Event::RestartMarker);
     }
 
     pub(super) fn shut_down(&self) {

@@ -4,18 +4,29 @@ use super::family::{Family, remove_command};
 use crate::{
     client::{Client, ClientError, Floor},
     codec::wire,
-    domain::{CheckpointId, TakenOver, WorkerRef, legacy::INITIALIZER},
+    domain::{CheckpointId, JobName, TakenOver, WorkerRef, legacy::INITIALIZER},
 };
+
+/// The way out for a job whose workers do not fit together.
+pub(super) fn restore_all(job: &JobName) -> String {
+    format!(
+        "kill all workers of the job, restore them together at the recovery line (`dos-cluster restore --job {job} --all --to DIR`), and start them"
+    )
+}
 
 /// The next steps that are possible for a worker.
 #[derive(Debug, Clone)]
 pub(super) struct Advice {
-    worker: WorkerRef,
+    pub(super) worker: WorkerRef,
     pub(super) family: Family,
     /// Whether the cluster has another checkpoint to try.
     has_another: bool,
     /// The newest checkpoint that another worker of the job has completed, and that worker.
     ahead: Option<(CheckpointId, WorkerRef)>,
+    /// The newest checkpoint of the initializer, unless that is this worker.
+    pub(super) of_initializer: Option<CheckpointId>,
+    /// The worker's own checkpoints.
+    pub(super) known: Vec<CheckpointId>,
 }
 
 impl Advice {
@@ -29,7 +40,8 @@ impl Advice {
         let floor = Floor::LogIndex(taken.log_index);
         let listed = client.list_checkpoints(&worker.job, Some(worker), floor);
         let listed = listed.await?.checkpoints.into_iter();
-        let mut known = listed.filter_map(|found| wire::checkpoint_id_from_pb(found.id).ok());
+        let known = listed.filter_map(|found| wire::checkpoint_id_from_pb(found.id).ok());
+        let known = Vec::from_iter(known);
         let others = client.list_workers(Some(&worker.job), floor).await?;
         let others = others.workers.into_iter();
         let others = others.filter(|stat| stat.retired_at_unix_ms.is_none());
@@ -37,12 +49,15 @@ impl Advice {
             let newest = wire::checkpoint_id_from_pb(stat.newest_checkpoint).ok()?;
             Some((newest, wire::worker_from_pb(stat.worker).ok()?))
         });
-        let others = others.filter(|(_, other)| other != worker);
+        let others = Vec::from_iter(others.filter(|(_, other)| other != worker));
+        let initializer = others.iter().find(|it| it.1.worker.as_str() == INITIALIZER);
         Ok(Self {
-            ahead: others.max_by_key(|(newest, _)| newest.number),
+            of_initializer: initializer.map(|it| it.0),
+            ahead: others.into_iter().max_by_key(|(newest, _)| *newest),
             worker: worker.clone(),
             family: family.clone(),
-            has_another: known.any(|id| Some(id) != taken.checkpoint),
+            has_another: known.iter().any(|id| Some(*id) != taken.checkpoint),
+            known,
         })
     }
 
@@ -51,11 +66,11 @@ impl Advice {
         self.ahead.as_ref().map(|(newest, _)| *newest)
     }
 
-    /// Warns that the restored event log lacks that checkpoint. Wallaroo's checkpoints do not wait for the cluster, so a worker can
+    /// Warns that a copy, or the nearest state, lacks that checkpoint. Wallaroo's checkpoints do not wait for the cluster, so a worker can
     /// lose one that its job counts as complete.
     pub(super) fn lacks_checkpoint(&self) -> Option<String> {
         let (newest, other) = self.ahead.as_ref()?;
-        let (worker, cure) = (&self.worker, self.restore_all());
+        let (worker, cure) = (&self.worker, restore_all(&self.worker.job));
         let outcome = match worker.worker.as_str() {
             INITIALIZER => {
                 "do not start it, because the job would use that number again; instead".to_owned()
@@ -68,20 +83,17 @@ impl Advice {
         ))
     }
 
-    /// Warns that the restored event log has that checkpoint's number more than once.
-    pub(super) fn has_checkpoint_twice(&self) -> Option<String> {
-        let (newest, other) = self.ahead.as_ref()?;
-        let (worker, cure) = (&self.worker, self.restore_all());
-        Some(format!(
-            "{other} has completed checkpoint {newest}, but the job has used that number before, and {worker} would load the older state: {cure}"
-        ))
-    }
-
-    fn restore_all(&self) -> String {
-        let job = &self.worker.job;
-        format!(
-            "kill all workers of the job, restore them together at the recovery line (`dos-cluster restore --job {job} --all --to DIR`), and start them"
-        )
+    /// The refusal of an event log in which the first checkpoint of this number is one that the job has discarded.
+    pub(super) fn loads_discarded(&self, number: u64) -> ClientError {
+        ClientError::Refused {
+            what: format!("restore worker {}", self.worker),
+            why: format!(
+                "the job has gone back, and used the number {number} for another checkpoint. The \
+                 worker loads the first checkpoint of a number from its event log, which is the \
+                 discarded one: {}",
+                restore_all(&self.worker.job)
+            ),
+        }
     }
 
     /// The error, with the next step. A worker would exit if it finds journals of its own, but none of its files; so its journals

@@ -11,12 +11,16 @@ use super::{
 };
 use crate::{
     client::{ClientError, restore::staging::Staging},
-    domain::{CheckpointId, JournalName, legacy::scan::CheckpointIds},
+    codec::evlog::Event,
+    domain::{
+        CheckpointId, JournalName, WorkerRef,
+        legacy::{INITIALIZER, scan::CheckpointIds},
+    },
     env::fs,
 };
 
 /// Files, besides its event log, without which a worker exits.
-pub(super) const REQUIRED: [&str; 5] = [
+const REQUIRED: [&str; 5] = [
     "checkpoint_ids",
     "local-topology",
     LOCAL_KEYS,
@@ -27,6 +31,16 @@ pub(super) const REQUIRED: [&str; 5] = [
 const REQUIRED_OF_OTHERS: [&str; 2] = ["tcp-data", "connection-addresses"];
 /// Length of an entry of `.checkpoint_ids`, in bytes; only the last entry counts.
 const ENTRY_BYTES: usize = 24;
+
+/// The suffixes of the files that a worker needs.
+pub(super) fn required(worker: &WorkerRef) -> impl Iterator<Item = &'static str> + use<> {
+    let is_other = worker.worker.as_str() != INITIALIZER;
+    let of_others = REQUIRED_OF_OTHERS.into_iter().filter(move |_| is_other);
+    REQUIRED.into_iter().chain(of_others)
+}
+
+/// The position of an entry in an event log: the number of the part, and the offset in it.
+type Place = (usize, u64);
 
 /// The result of the check: what the worker will start from.
 #[derive(Debug)]
@@ -40,7 +54,7 @@ pub(super) struct Startable {
 /// Looks at the same files as the worker itself.
 ///
 /// # Errors
-/// `NotStartable`, with advice; or the error of a file operation.
+/// `NotStartable`, with advice; `Refused` if it would load a discarded checkpoint; or the error of a file operation.
 pub(super) fn check(
     family: &Family,
     staging: &Staging,
@@ -48,13 +62,12 @@ pub(super) fn check(
     advice: &Advice,
 ) -> Result<Startable, ClientError> {
     let files = staging.files();
-    let missing = |suffixes: &[&str]| missing(family, &files, suffixes);
     let logs: Vec<&JournalName> = family
         .logs
         .iter()
         .filter(|log| has_events(staging, log))
         .collect();
-    let mut lacks = missing(&REQUIRED)?;
+    let mut lacks = missing(family, &files, &advice.worker)?;
     if logs.is_empty() {
         lacks.push(family.file("evlog"));
     }
@@ -72,56 +85,73 @@ pub(super) fn check(
         let why = format!("{} lists no checkpoint", family.file("checkpoint_ids"));
         return Err(advice.not_startable(why));
     };
-    let mut warnings = Vec::new();
-    let found = places(staging, &logs, checkpoint.number)?;
-    match found.as_slice() {
+    let find = |event: Event| places(staging, &logs, &event);
+    let own = match find(Event::CheckpointId(checkpoint.number))?[..] {
         [] => {
-            let why = format!("its event log lacks checkpoint {}, although its files record that checkpoint as complete", checkpoint.number);
+            let why = format!(
+                "its event log lacks checkpoint {}, although its files record that checkpoint as complete",
+                checkpoint.number
+            );
             return Err(advice.not_startable(why));
         }
-        [_] => {}
-        [(first, at), ..] => warnings.push(format!(
-            "checkpoint {} is {} times in the event log, and the worker takes the first one, at {at} of {first}: an earlier run used its number too",
-            checkpoint.number,
-            found.len()
-        )),
-    }
-    if let (Some((log, _)), Some(last)) = (found.last(), logs.last())
-        && log != *last
-    {
+        [only] => only,
+        _ => return Err(advice.loads_discarded(checkpoint.number)),
+    };
+    let mut warnings = Vec::new();
+    if own.0 + 1 < logs.len() {
         warnings.push(format!(
             "checkpoint {} is in {}, before the last part of the event log: a worker that reads \
              only the last part will not find the checkpoint",
             checkpoint.number,
-            event_log_of(log)
+            event_log_of(logs[own.0])
         ));
     }
     if let Some(newest) = advice.may_go_back_to()
         && newest.number != checkpoint.number
     {
-        match places(staging, &logs, newest.number)?.len() {
+        match find(Event::CheckpointId(newest.number))?.len() {
             0 if newest.number > checkpoint.number => warnings.extend(advice.lacks_checkpoint()),
             0 | 1 => {}
-            _ => warnings.extend(advice.has_checkpoint_twice()),
+            _ => return Err(advice.loads_discarded(newest.number)),
         }
     }
-    let lacks = missing(&REQUIRED_OF_OTHERS)?;
-    if !lacks.is_empty() {
-        warnings.push(format!(
-            "replaying its journals does not create {}: only the initializer can start without \
-             such files",
-            lacks.join(", ")
-        ));
-    }
+    refuse_missed_rollback(advice, (checkpoint, own), find)?;
     Ok(Startable {
         checkpoint,
         warnings,
     })
 }
 
-fn missing(family: &Family, files: &Path, suffixes: &[&str]) -> Result<Vec<String>, ClientError> {
+/// Refuses an event log that has the number of the initializer's newest checkpoint only from before a rollback. `own` is the
+/// checkpoint that the worker's files call complete.
+fn refuse_missed_rollback(
+    advice: &Advice,
+    (own, own_at): (CheckpointId, Place),
+    find: impl Fn(Event) -> Result<Vec<Place>, ClientError>,
+) -> Result<(), ClientError> {
+    // A worker that has joined begins its log with the job's checkpoint, and may not know the rollback epoch yet.
+    let Some(job) = advice.of_initializer.filter(|_| own_at != (0, 0)) else {
+        return Ok(());
+    };
+    let is_earlier = |id: &CheckpointId| id.rollback_epoch < job.rollback_epoch;
+    let mut known = advice.known.iter();
+    let was_completed = known.any(|id| id.number == job.number && is_earlier(id));
+    if !was_completed && !is_earlier(&own) {
+        return Ok(());
+    }
+    let Some(&at) = find(Event::CheckpointId(job.number))?.first() else {
+        return Ok(());
+    };
+    let restarts = find(Event::RestartMarker)?;
+    if was_completed || !restarts.iter().any(|it| (own_at..at).contains(it)) {
+        return Err(advice.loads_discarded(job.number));
+    }
+    Ok(())
+}
+
+fn missing(family: &Family, files: &Path, worker: &WorkerRef) -> Result<Vec<String>, ClientError> {
     let mut missing = Vec::new();
-    for suffix in suffixes {
+    for suffix in required(worker) {
         let name = family.file(suffix);
         let path = files.join(&name);
         if !fs::exists(&path).map_err(|e| ClientError::local("inspect", &path, e))? {
@@ -166,17 +196,17 @@ pub(super) fn ids_in(bytes: &[u8]) -> Option<CheckpointIds> {
     })
 }
 
-/// Finds the id of a checkpoint in each part of the event log.
+/// Finds an entry in all parts of the event log.
 fn places(
     staging: &Staging,
     logs: &[&JournalName],
-    number: u64,
-) -> Result<Vec<(JournalName, u64)>, ClientError> {
+    event: &Event,
+) -> Result<Vec<Place>, ClientError> {
     let mut places = Vec::new();
-    for log in logs {
+    for (part, log) in logs.iter().enumerate() {
         let path = staging.files().join(event_log_of(log));
-        let found = event_log::places(&path, number)?.into_iter();
-        places.extend(found.map(|at| ((*log).clone(), at)));
+        let found = event_log::places(&path, event)?.into_iter();
+        places.extend(found.map(|at| (part, at)));
     }
     Ok(places)
 }

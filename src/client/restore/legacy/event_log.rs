@@ -42,16 +42,16 @@ pub(super) fn write(journal: &Path, to: &Path, first_id: Option<u64>) -> Result<
     Ok(())
 }
 
-/// Finds the positions of a checkpoint's id in a file.
+/// Finds the positions of an entry in a file.
 ///
 /// # Errors
 /// When a file operation fails.
-pub(super) fn places(path: &Path, number: u64) -> Result<Vec<u64>, ClientError> {
+pub(super) fn places(path: &Path, event: &Event) -> Result<Vec<u64>, ClientError> {
     let file = fs::open(path).map_err(|e| ClientError::local("open", path, e))?;
     let length = length(path, &file)?;
     let mut places = Vec::new();
     let _ = read_events(path, &file, length, |entry| {
-        if entry.event == Event::CheckpointId(number) {
+        if entry.event == *event {
             places.push(entry.offset);
         }
     })?;

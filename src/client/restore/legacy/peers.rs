@@ -26,7 +26,7 @@ pub(super) struct Peer {
     pub(super) family: Family,
     pub(super) journals: Vec<PlannedJournal>,
     pub(super) newest: Option<CheckpointId>,
-    /// An error here does not stop a restore. A certificate may be for one worker only.
+    /// An error if the certificate is for another worker only.
     pub(super) recorded: Result<Recorded, ClientError>,
 }
 
@@ -79,10 +79,11 @@ pub(super) async fn find(
         let Some(family) = same_application((worker, own), &name, &listed) else {
             continue;
         };
-        let recorded = Recorded::read(client, (&name, &family), None).await;
-        if recorded.as_ref().is_ok_and(|it| it.ids.is_none()) {
-            continue;
-        }
+        let recorded = match Recorded::read(client, (&name, &family), None).await {
+            Ok(recorded) if recorded.ids.is_none() => continue,
+            Err(error) if !error.is_denied() => return Err(error),
+            recorded => recorded,
+        };
         peers.push(Peer {
             name,
             family,
@@ -103,7 +104,7 @@ pub(super) fn unread(peers: &[Peer]) -> Option<String> {
     ))
 }
 
-/// Warns of a retired worker that the job needs at `checkpoint`. The servers take a worker for gone
+/// Describes a retired worker that the job needs at `checkpoint`. The servers take a worker for gone
 /// if it has shut down, and none of its next run has reached them.
 pub(super) async fn left_out(
     client: &Client,
@@ -119,19 +120,19 @@ pub(super) async fn left_out(
         let is_retired = members.iter().all(|it| it.0 != name);
         (is_retired && newest < checkpoint && own.names(&name)).then(|| {
             format!(
-                "{name} is a worker of the job at the restored checkpoint, but the cluster lacks its state there, so it is left out, and the job cannot recover from these files alone"
+                "{name} is a worker of the job at the restored checkpoint, but the cluster lacks its state there, so the job could not recover. Start that worker's gateway, or choose a checkpoint that it has"
             )
         })
     }))
 }
 
-/// Warns if the journals of a worker end in an earlier run than those of another one. `newest` is
+/// Finds a worker whose journals end in an earlier run than those of another one. `newest` is
 /// the newest checkpoint that the restore of `worker` holds.
-pub(super) fn earlier_run(
-    (worker, own): (&WorkerRef, &Recorded),
+pub(super) fn earlier_run<'a>(
+    (worker, own): (&'a WorkerRef, &'a Recorded),
     newest: Option<CheckpointId>,
-    peers: &[Peer],
-) -> Option<String> {
+    peers: &'a [Peer],
+) -> Option<&'a WorkerRef> {
     let readable = peers
         .iter()
         .filter_map(|it| Some((&it.name, it.recorded.as_ref().ok()?)));
@@ -140,18 +141,18 @@ pub(super) fn earlier_run(
 
     // The initializer takes part in every run. When it begins one, the servers drop the
     // checkpoints of the workers that stay behind.
-    let behind = if all.iter().any(|it| it.1.new_runs > first.new_runs) {
-        initializer
-    } else if newest.is_none() && own.ids?.complete > first.ids?.current {
-        worker
-    } else {
-        return None;
-    };
-    Some(format!(
+    if all.iter().any(|it| it.1.new_runs > first.new_runs) {
+        return Some(initializer);
+    }
+    (newest.is_none() && own.ids?.complete > first.ids?.current).then_some(worker)
+}
+
+pub(super) fn describe_earlier_run(behind: &WorkerRef) -> String {
+    format!(
         "the cluster seems to have only an earlier run of {behind}, perhaps because its gateway \
-         has been down since that run. If the job was started from scratch after that run, do not \
-         start {behind} from restored files: it would load the old run's state"
-    ))
+         has been down since that run. If the job was started from scratch after that run, \
+         {behind} would load the old run's state from restored files"
+    )
 }
 
 /// Warns if a worker of the job is no longer where its run began. Wallaroo records its peers'

@@ -3,7 +3,8 @@
 
 use super::{
     Legacy,
-    check::REQUIRED,
+    advice::restore_all,
+    check::required,
     family::Family,
     install::LOCAL_KEYS,
     peers::{self, Peer},
@@ -16,7 +17,7 @@ use crate::{
     },
     codec::wire,
     domain::{
-        Offset, RestorePoint, WorkerRef,
+        CheckpointId, Offset, RestorePoint, WorkerRef,
         legacy::{INITIALIZER, scan::CheckpointIds},
     },
 };
@@ -36,7 +37,7 @@ impl Legacy {
     /// Refuses what is known to fail or to harm the job, and notes warnings. Changes nothing.
     ///
     /// # Errors
-    /// `Refused` when the whole job must be restored; `NotStartable`; or as any call.
+    /// `Refused` when the whole job must be restored, or the cluster has only an earlier state; `NotStartable`; or as any call.
     pub(in crate::client::restore) async fn preflight(
         &mut self,
         client: &Client,
@@ -52,39 +53,73 @@ impl Legacy {
         let newest = newest_within(client, own, journals).await?;
         let log_end = LogEnd::read(client, own, journals, newest.as_ref()).await?;
 
-        // The servers have checked both journals up to a checkpoint that they have found. If that
-        // is not the one to start from, only a whole replay can tell, and say what is wrong.
+        let is_alone = others == Others::GoOn || options.point == RestorePoint::Latest;
+        let peers = match others == Others::Checked && !is_alone {
+            true => Vec::new(),
+            false => peers::find(client, worker, &self.family).await?,
+        };
+
+        // The servers have checked both journals up to a checkpoint that they have found. If that is not the one to start from,
+        // or a number may stand for two checkpoints, only a whole replay can tell, and say what is wrong.
         let newest = newest.and_then(|it| wire::checkpoint_id_from_pb(it.id).ok());
         let found = newest.map(|it| it.number);
-        let has_files = REQUIRED
-            .iter()
-            .all(|it| *it == LOCAL_KEYS || recorded.has_file(it));
+        let has_files = required(worker).all(|it| it == LOCAL_KEYS || recorded.has_file(it));
         let is_found = recorded.ids.is_some_and(|it| Some(it.complete) == found);
-        if !has_files || !is_found || recorded.is_malformed || log_end.is_malformed {
+        let epoch = |id: Option<CheckpointId>| id.map(|it| it.rollback_epoch);
+        let is_ambiguous = log_end.goes_back
+            || is_alone && peers.iter().any(|it| epoch(it.newest) > epoch(newest));
+        if !has_files || !is_found || is_ambiguous || recorded.is_malformed || log_end.is_malformed
+        {
             client.try_restore(options).await?;
         }
-        let is_alone = others == Others::GoOn || options.point == RestorePoint::Latest;
-        let may_lag = is_alone && worker.worker.as_str() == INITIALIZER;
-        if others == Others::Checked && !may_lag {
-            return Ok(());
-        }
 
-        let peers = peers::find(client, worker, &self.family).await?;
-        if let Some(ids) = recorded.ids.filter(|_| may_lag) {
-            refuse_reuse(client, (worker, ids, &log_end), &peers).await?;
+        let mut earlier = Vec::new();
+        let behind = peers::earlier_run((worker, &recorded), newest, &peers);
+        match behind {
+            Some(it) if it == worker || others == Others::RollBack => {
+                earlier.push(peers::describe_earlier_run(it));
+            }
+            Some(it) if others == Others::GoOn => {
+                self.warnings.push(peers::describe_earlier_run(it))
+            }
+            _ => {}
+        }
+        if is_alone && worker.worker.as_str() == INITIALIZER {
+            if let Some(ids) = recorded.ids {
+                refuse_reuse(client, (worker, ids, &log_end), &peers).await?;
+            }
+        } else if is_alone && behind.is_none() && !options.nearest {
+            earlier.extend(lacks_checkpoint(worker, &log_end, &peers)); // the replay warns of it, too
         }
         if others == Others::RollBack {
-            let left_out = peers::left_out(client, (worker, &recorded), newest).await?;
-            self.warnings.extend(left_out);
+            earlier.extend(peers::left_out(client, (worker, &recorded), newest).await?);
+        }
+        if let Some(why) = earlier.first().filter(|_| !options.nearest) {
+            return Err(ClientError::Refused {
+                what: format!("restore worker {worker}"),
+                why: format!("{why}. To restore what the cluster has anyway, give --nearest"),
+            });
         }
         if others != Others::Checked {
             let moves = peers::moves(client, options, &recorded, &peers).await?;
-            let earlier_run = peers::earlier_run((worker, &recorded), newest, &peers);
-            let warnings = [earlier_run, peers::unread(&peers), moves];
-            self.warnings.extend(warnings.into_iter().flatten());
+            let warnings = earlier.into_iter().chain(peers::unread(&peers));
+            self.warnings.extend(warnings.chain(moves));
         }
         Ok(())
     }
+}
+
+/// Says so if the event log lacks the checkpoint that the job goes back to. The worker would exit at each start.
+fn lacks_checkpoint(worker: &WorkerRef, log_end: &LogEnd, peers: &[Peer]) -> Option<String> {
+    let completed = peers.iter().filter_map(|it| Some((it.newest?, &it.name)));
+    let (newest, other) = completed.max_by_key(|it| it.0)?;
+    (log_end.highest_id < Some(newest.number)).then(|| {
+        format!(
+            "{other} has completed checkpoint {newest}, but the end of that checkpoint in the \
+             event log of {worker} never reached the cluster, so that worker would exit: {}",
+            restore_all(&worker.job)
+        )
+    })
 }
 
 /// Refuses to restore an initializer that is behind its job. It numbers the checkpoints, so it

@@ -142,8 +142,10 @@ fn change(content: &mut Vec<u8>, op: &Op) {
 /// The end of an event log, behind a checkpoint.
 #[derive(Debug, Default)]
 pub(super) struct LogEnd {
-    /// The highest checkpoint id there.
+    /// The highest id of the checkpoint and of those behind it.
     pub(super) highest_id: Option<u64>,
+    /// Whether an id behind the checkpoint is not higher than all before it.
+    pub(super) goes_back: bool,
     /// Whether the reading ended early, at bytes that are no entry.
     pub(super) is_malformed: bool,
 }
@@ -156,7 +158,10 @@ impl LogEnd {
         journals: &[PlannedJournal],
         checkpoint: Option<&pb::CheckpointStat>,
     ) -> Result<Self, ClientError> {
-        let mut end = Self::default();
+        let mut end = Self {
+            highest_id: checkpoint.and_then(|it| it.id).map(|it| it.number),
+            ..Self::default()
+        };
         for part in journals.iter().filter(|it| family.logs.contains(&it.name)) {
             let from = checkpoint.map_or(0, |it| covered(it, part.name.as_str()));
             if from < part.bytes_restored() {
@@ -182,6 +187,7 @@ impl LogEnd {
             loop {
                 match reader.next_entry().map(|it| it.map(|entry| entry.event)) {
                     Ok(Some(Event::CheckpointId(id))) => {
+                        self.goes_back |= Some(id) <= self.highest_id;
                         self.highest_id = self.highest_id.max(Some(id));
                     }
                     Ok(Some(_)) => {}

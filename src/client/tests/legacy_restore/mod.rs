@@ -385,6 +385,8 @@ async fn what_a_worker_could_not_start_from_is_not_put_into_place() {
     let shut_down = [started(), complete(1), removes.concat()].concat();
     let bad_log = [&log[..], b"\x09bad"].concat();
     let removed = removes.concat();
+    let initializers = ["local-topology", "workers", "tcp-control"]
+        .map(|suffix| write_at(0, &format!("{P}.{suffix}"), b"x"));
     let (choose, none) = ("choose an earlier checkpoint", "knows of no checkpoint");
     let table = [
         (
@@ -404,6 +406,11 @@ async fn what_a_worker_could_not_start_from_is_not_put_into_place() {
         ),
         (started(), b"".to_vec(), &["does not create", "evlog", none]),
         (started(), bad_log, &["malformed event log entry"]),
+        (
+            [initializers.concat(), complete(0), complete(1)].concat(),
+            log.clone(),
+            &["does not create", "tcp-data", choose],
+        ),
     ];
     for (ops, log, parts) in table {
         let (cluster, client) = cluster(&ops, &log).await;
@@ -427,55 +434,36 @@ async fn what_a_worker_could_not_start_from_is_not_put_into_place() {
 }
 
 #[tokio::test]
-async fn what_an_operator_should_know_before_a_start_is_said() {
-    let (zero, twice) = (events(&[Event::CheckpointId(0)]), checkpoint(1).repeat(2));
-    let whole = format!("{P}.evlog.journal");
+async fn a_checkpoint_before_the_last_part_of_the_event_log_is_pointed_out() {
     let part = |start: usize| format!("{P}-{start:016x}.evlog.journal");
-    let first = [zero.clone(), checkpoint(1)].concat();
+    let first = [events(&[Event::CheckpointId(0)]), checkpoint(1)].concat();
     let behind = checkpoint(2);
     let behind = &behind[..behind.len() - events(&[Event::CheckpointId(2)]).len()];
-    let initializers: Vec<u8> = ["local-topology", "workers", "tcp-control"]
-        .map(|suffix| write_at(0, &format!("{P}.{suffix}"), b"x"))
-        .concat();
-    let others = [started(), complete(1)].concat();
-    let initializers = [initializers, complete(0), complete(1)].concat();
-    let table = [
-        (
-            &others,
-            vec![(whole.clone(), [zero, twice].concat())],
-            &["checkpoint 1 is 2 times", "takes the first one"][..],
-        ),
-        (
-            &others,
-            vec![
-                (part(0), first.clone()),
-                (part(first.len()), behind.to_vec()),
-            ],
-            &["checkpoint 1 is in", "before the last part"],
-        ),
-        (
-            &initializers,
-            vec![(whole, first)],
-            &["tcp-data", "only the initializer can start without"],
-        ),
-    ];
-    for (ops, logs, parts) in table {
-        let cluster = FakeCluster::start(1).await;
-        let client = cluster.client(&[0]);
-        for (name, bytes) in logs {
-            put(&client, &name, &bytes).await;
-        }
-        put(&client, &format!("{P}.journal"), ops).await;
-        let temp = tempfile::tempdir().unwrap();
-        let report = client.restore(options(temp.path()), &quiet).await.unwrap();
-        assert_resumes(&cluster, temp.path(), &report);
-        let legacy = report.legacy.unwrap();
-        assert_eq!(legacy.rolls_back_to.number, 1);
-        let [warning] = legacy.warnings.try_into().unwrap();
-        for part in parts {
-            assert!(warning.contains(part), "{part}: {warning}");
-        }
-    }
+    let cluster = FakeCluster::start(1).await;
+    let client = cluster.client(&[0]);
+    put(&client, &part(0), &first).await;
+    put(&client, &part(first.len()), behind).await;
+    let ops = [started(), complete(1)].concat();
+    put(&client, &format!("{P}.journal"), &ops).await;
+    let temp = tempfile::tempdir().unwrap();
+    let report = client.restore(options(temp.path()), &quiet).await.unwrap();
+    assert_resumes(&cluster, temp.path(), &report);
+    let legacy = report.legacy.unwrap();
+    assert_eq!(legacy.rolls_back_to.number, 1);
+    let [warning] = legacy.warnings.try_into().unwrap();
+    assert!(warning.contains("before the last part"), "{warning}");
+}
+
+#[tokio::test]
+async fn a_checkpoint_that_is_twice_in_the_event_log_is_refused_and_nobody_is_fenced() {
+    let log = [events(&[Event::CheckpointId(0)]), checkpoint(1).repeat(2)].concat();
+    let (cluster, client) = cluster(&[started(), complete(1)].concat(), &log).await;
+    let temp = tempfile::tempdir().unwrap();
+    let error = client.restore(options(temp.path()), &quiet).await;
+    let said = error.unwrap_err().to_string();
+    assert!(said.contains("the discarded one"), "{said}");
+    assert_eq!(cluster.epoch(&worker()), Epoch(1));
+    assert!(files(temp.path()).is_empty());
 }
 
 #[tokio::test]
