@@ -131,35 +131,56 @@ pub(crate) fn list(
 /// `reader` must use only descriptors that it opens itself.
 ///
 /// Closing a file releases all POSIX locks that the descriptor table's owner has on it. Without
-/// a table of its own, a reader would unlock the SQLite databases of this process.
+/// a table of its own, a reader would unlock the SQLite databases of this process. So this fails if
+/// the system gives it none, unless there is no such lock.
 pub(crate) fn keeping_locks<R: Send, M>(
     reader: impl FnOnce() -> R + Send,
     meanwhile: impl FnOnce() -> M,
 ) -> io::Result<(R, M)> {
-    static WARNED: std::sync::Once = std::sync::Once::new();
+    let read = || match use_own_descriptors() {
+        Err(error) if may_hold_locks() => Err(io::Error::other(format!(
+            "close_range and unshare both fail ({error}), so reading a file would release this \
+             process's fcntl locks on it. Allow one of these system calls, or close all databases \
+             first"
+        ))),
+        _ => Ok(reader()),
+    };
 
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().name("dos-scan".into());
-        let thread = thread.spawn_scoped(scope, || (use_own_descriptors(), reader()))?;
+        let thread = thread.spawn_scoped(scope, read)?;
         let done = meanwhile();
-        let (separated, read) = thread
+        let read = thread
             .join()
             .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-
-        if let Err(error) = separated {
-            WARNED.call_once(|| {
-                tracing::warn!(
-                    "checkpoints release this process's fcntl locks on the worker's files, because \
-                     close_range and unshare both fail ({error}); let no other process open those \
-                     files"
-                );
-            });
-        }
-        Ok((read, done))
+        Ok((read?, done))
     })
+}
+
+/// Whether this process holds a POSIX lock, or that is unknown.
+fn may_hold_locks() -> bool {
+    let Ok(descriptors) = std::fs::read_dir("/proc/self/fdinfo") else {
+        return true;
+    };
+    let mut described = descriptors
+        .flatten()
+        .flat_map(|it| std::fs::read_to_string(it.path()));
+    described.any(|it| it.contains(" POSIX "))
 }
 
 /// Reads a whole file, and [keeps](keeping_locks) this process's locks on it.
 pub(crate) fn read(path: &Path) -> io::Result<Vec<u8>> {
     keeping_locks(|| std::fs::read(path), || ())?.0
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::fs::{FlockOperation, fcntl_lock};
+
+    #[test]
+    fn a_lock_of_this_process_is_found() {
+        let file = tempfile::tempfile().unwrap();
+        fcntl_lock(&file, FlockOperation::LockExclusive).unwrap();
+        assert!(super::may_hold_locks());
+    }
 }

@@ -62,6 +62,7 @@ impl Cluster {
     fn opening(&self, journal: JournalRef) -> PyResult<Call<Journal>> {
         let client = self.client.get()?;
         Ok(change(async move {
+            client.refuse_uncovered(&journal).await?;
             let (epoch, _) = client.open_worker(&journal.owner, None).await?;
             let options = AppendOptions {
                 give_up_after: None,
@@ -119,7 +120,8 @@ impl Cluster {
 
     /// Opens the raw journal JOB/WORKER/NAME for appending, and fences its earlier writer.
     ///
-    /// No checkpoint covers it. In a job that makes checkpoints, use `Worker.open_journal`.
+    /// No checkpoint covers it, so it is refused for a worker of `Job.resume`: use
+    /// `Worker.open_journal` there.
     #[pyo3(signature = (journal, *, timeout=None))]
     fn open_journal(
         &self,

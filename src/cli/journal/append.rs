@@ -20,7 +20,7 @@ use crate::{
         AppendOptions, AppendStream, Client, ClientError, Effect, Floor, volume::format::is_volume,
     },
     console::{Context, Exit, Failure, Progress, arguments, exit},
-    domain::{Epoch, JournalKind, JournalRef, Offset, Rejected},
+    domain::{Epoch, JournalKind, JournalRef, Offset, Rejected, journal::is_fold_copy},
     env::fs,
 };
 
@@ -79,6 +79,17 @@ impl Append {
             return Err(Failure {
                 effect: Some(Effect::None),
                 ..Failure::refused(message).try_next("write to the files in the mount of `run`")
+            });
+        }
+        if is_fold_copy(self.journal.journal.as_str().as_bytes()) {
+            let message = format!(
+                "cannot append to {}: dos-cluster reserves this name, and a restore would leave \
+                 the journal out",
+                self.journal
+            );
+            return Err(Failure {
+                effect: Some(Effect::None),
+                ..Failure::refused(message).try_next("another name for the journal")
             });
         }
         let (input, bytes) = open(&self.file)?;

@@ -9,7 +9,7 @@ use crate::{
     client::{Client, ClientError, Floor, JournalReader},
     console::Context,
     domain::{JournalRef, Offset},
-    env::time,
+    env::time::{self, Instant},
     pb,
 };
 
@@ -17,6 +17,10 @@ use crate::{
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// How many of the last bytes are read again before new ones are returned.
 const LAST_BYTES: usize = 4096;
+/// After a longer time without an answer, the servers may have been started again on old copies of their disks.
+const UNWATCHED_AFTER: Duration = Duration::from_millis(500);
+/// How many times as long as a comparison of all bytes the pause before the next one is, so that a slow reader costs little.
+const PAUSE_FACTOR: u32 = 50;
 
 /// The bytes that were returned. A cluster that went back, as to a backup, may have others under the same journal number.
 #[derive(Debug, Default)]
@@ -26,9 +30,17 @@ struct Returned {
     last: Vec<u8>,
     /// The id of the cluster that was last seen to have them.
     cluster: String,
+    /// Whether the journal has gone unwatched since all of them were compared.
+    is_in_doubt: bool,
+    /// When all of them may be compared again for that reason.
+    pause_until: Option<Instant>,
 }
 
 impl Returned {
+    fn is_due(&self) -> bool {
+        self.is_in_doubt && self.pause_until.is_none_or(|it| it <= Instant::now())
+    }
+
     fn add(&mut self, bytes: &[u8]) {
         self.crc32c = crc32c::crc32c_append(self.crc32c, bytes);
         self.last
@@ -50,6 +62,8 @@ pub(super) struct Follower<'a> {
     reader: Option<JournalReader>,
     /// The journal's number and how often it was cut, once it was found. If they change, bytes that were returned may be gone.
     found: Option<pb::JournalStat>,
+    /// When the cluster last said so.
+    found_at: Instant,
     /// The reason for waiting that was last printed.
     told: Option<WaitsFor>,
 }
@@ -78,6 +92,7 @@ impl<'a> Follower<'a> {
             },
             reader: None,
             found: None,
+            found_at: Instant::now(),
             told: None,
         }
     }
@@ -139,22 +154,25 @@ impl<'a> Follower<'a> {
         {
             return Err(cut());
         }
+        self.returned.is_in_doubt |= self.found_at.elapsed() > UNWATCHED_AFTER;
         if let Some(now) = &stat
-            && self.found.as_ref() != Some(now)
+            && (self.found.as_ref() != Some(now) || self.returned.is_due())
             && !self.has_returned_bytes(now).await?
         {
             return Err(cut());
         }
-        self.found = stat;
+        (self.found, self.found_at) = (stat, Instant::now());
         Ok(reader)
     }
 
-    /// Whether the journal still has the last bytes that were returned; in another cluster, all of them. Folded bytes are left out.
+    /// Whether the journal still has the last bytes that were returned; in another cluster, or after it has gone unwatched, all of
+    /// them. Folded bytes are left out.
     async fn has_returned_bytes(&mut self, now: &pb::JournalStat) -> Result<bool, ClientError> {
         let cluster = self.client.status().await?.cluster_id;
-        let returned = &self.returned;
+        let (returned, began) = (&self.returned, Instant::now());
+        let wants_all = cluster != returned.cluster || returned.is_due();
         let own_from = Offset(now.folded.map_or(0, |folded| folded.own_from));
-        let (from, wanted) = if cluster != returned.cluster && own_from <= returned.from {
+        let (from, wanted) = if wants_all && own_from <= returned.from {
             (returned.from, returned.crc32c)
         } else {
             let own = usize::try_from(self.at.since(own_from)).unwrap_or(usize::MAX);
@@ -179,6 +197,11 @@ impl<'a> Follower<'a> {
             }
         }
         self.returned.cluster = cluster;
+        if wants_all {
+            self.returned.is_in_doubt = false;
+            let pause = began.elapsed().saturating_mul(PAUSE_FACTOR);
+            self.returned.pause_until = (from < self.at).then(|| Instant::now() + pause);
+        }
         Ok(found == wanted)
     }
 

@@ -7,6 +7,7 @@
 mod copy;
 mod removed_journals;
 mod resume;
+mod uncovered;
 mod worker;
 
 use std::{

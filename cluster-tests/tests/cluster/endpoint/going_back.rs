@@ -149,12 +149,12 @@ async fn a_follower_never_continues_one_history_with_another() {
         Earlier::copy(&mut cluster).await,
         Earlier::backup(&cluster).await,
     );
-    append("b").await;
-    // In the backup, the difference is far from the end.
+    // The differences are far from the end.
     let long = "-".repeat(10_000);
+    append(&format!("b{long}")).await;
     let steps = [
-        (copy, "ab".to_owned(), format!("c{long}")),
-        (backup, format!("ac{long}"), format!("d{long}more")),
+        (copy, format!("ab{long}"), format!("c{long}-")),
+        (backup, format!("ac{long}-"), format!("d{long}-more")),
     ];
     for (earlier, printed, other) in steps {
         let mut follower = Watcher::run(
