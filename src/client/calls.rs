@@ -336,11 +336,22 @@ impl Client {
         journal: &JournalRef,
         epoch: Epoch,
     ) -> Result<Option<CheckpointId>, ClientError> {
+        self.prune_journal_ending_at(journal, epoch, None).await
+    }
+
+    /// The same, but refused with `WrongOffset` if the journal has another tail than the expected one.
+    pub(super) async fn prune_journal_ending_at(
+        &self,
+        journal: &JournalRef,
+        epoch: Epoch,
+        expected_tail: Option<Offset>,
+    ) -> Result<Option<CheckpointId>, ClientError> {
         let what = format!("remove journal {journal}");
         let plan = self.plan(what.clone(), false);
         let prune = PruneJournal {
             journal: journal.clone(),
             epoch,
+            expected_tail,
         };
         let (pruned, node) = unary!(
             self,

@@ -132,6 +132,7 @@ pub(super) fn commands() -> Vec<(&'static str, Command)> {
             Command::PruneJournal(PruneJournal {
                 journal: journal(),
                 epoch: Epoch(2),
+                expected_tail: None,
             }),
         ),
         (

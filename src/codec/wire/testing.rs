@@ -261,8 +261,13 @@ pub(in crate::codec) fn command() -> impl Strategy<Value = Command> {
         remove_worker(),
         fold_journal(),
         job().prop_map(Command::ResetRetention),
-        (journal(), epoch())
-            .prop_map(|(journal, epoch)| Command::PruneJournal(PruneJournal { journal, epoch })),
+        (journal(), epoch(), option::of(offset())).prop_map(|(journal, epoch, expected_tail)| {
+            Command::PruneJournal(PruneJournal {
+                journal,
+                epoch,
+                expected_tail,
+            })
+        }),
         (
             option::of(job()),
             option::of(any::<u32>()),

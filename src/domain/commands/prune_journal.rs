@@ -2,7 +2,10 @@
 
 use super::Outcome;
 use crate::{
-    domain::{Checkpoint, Epoch, JournalRef, Offset, Rejected, State, StoreChange, wire::message},
+    domain::{
+        Checkpoint, ClusterVersion, Epoch, JournalRef, Offset, Rejected, State, StoreChange,
+        wire::message,
+    },
     pb,
 };
 
@@ -14,6 +17,8 @@ pub struct PruneJournal {
     pub journal: JournalRef,
     /// The caller's epoch.
     pub epoch: Epoch,
+    /// The tail that the caller has seen, so that it removes no bytes that it does not know of; `None` takes any.
+    pub expected_tail: Option<Offset>,
 }
 
 impl State {
@@ -24,7 +29,13 @@ impl State {
     ) -> Result<Outcome, Rejected> {
         let worker = self.worker(&prune.journal.owner)?;
         self.fence_lost(worker, prune.epoch)?;
-        let journal = self.journal(&prune.journal)?.id;
+        let found = self.journal(&prune.journal)?;
+        if let Some(at) = prune.expected_tail.filter(|at| *at != found.tail)
+            && self.version() >= ClusterVersion::CONSENT
+        {
+            return Err(found.wrong_offset(at));
+        }
+        let journal = found.id;
         let line = self.job_checkpoints(&prune.journal.owner.job)?.line();
         let line = line.map(|line| line.id);
         let needs = |checkpoint: &&Checkpoint| {
@@ -40,7 +51,7 @@ impl State {
     }
 }
 
-message! { PruneJournal = pb::PruneJournal { journal, epoch } }
+message! { PruneJournal = pb::PruneJournal { journal, epoch, expected_tail } }
 
 #[cfg(test)]
 mod tests {
@@ -50,7 +61,27 @@ mod tests {
         Command::PruneJournal(PruneJournal {
             journal: journal.parse().unwrap(),
             epoch: Epoch(epoch),
+            expected_tail: None,
         })
+    }
+
+    #[test]
+    fn a_journal_that_has_grown_since_the_caller_looked_stays() {
+        let mut bench = Bench::default();
+        bench.raise_to_newest();
+        bench.open_worker("j/a");
+        let x = bench.open("j/a/x", 1);
+        bench.append(&x, 0, "0123").unwrap();
+        let ending_at = |tail| {
+            Command::PruneJournal(PruneJournal {
+                journal: "j/a/x".parse().unwrap(),
+                epoch: Epoch(1),
+                expected_tail: Some(Offset(tail)),
+            })
+        };
+        assert_eq!(bench.refuse(&ending_at(2)), wrong_offset(1, 2, 4));
+        let pruned = Outcome::JournalPruned { needed_by: None };
+        assert_eq!(bench.accept(&ending_at(4)), pruned);
     }
 
     #[test]

@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     client::{Client, ClientError, retry::Backoff},
-    domain::{Epoch, JournalKind, JournalName, limits::JOURNALS_PER_WORKER_MAX},
+    domain::{Epoch, JournalKind, JournalName, Rejected, limits::JOURNALS_PER_WORKER_MAX},
     env::{
         fs,
         task::{self, JoinError, JoinSet},
@@ -289,9 +289,18 @@ impl DirScanner {
         let missing = missing(&self.options, audit, &worker.sums).await?;
         self.board.unseen(missing.unseen);
         let mut held = Vec::new();
-        for journal in missing.gone {
+        for (journal, tail) in missing.gone {
             let whole_name = self.options.worker.journal(journal.clone());
-            let needed_by = self.client.prune_journal(&whole_name, worker.epoch).await?;
+            let pruned = self
+                .client
+                .prune_journal_ending_at(&whole_name, worker.epoch, Some(tail));
+            let needed_by = match pruned.await {
+                // It has grown since the audit. The next one tells whose bytes those are.
+                Err(error) if matches!(error.rejected(), Some(Rejected::WrongOffset { .. })) => {
+                    continue;
+                }
+                pruned => pruned?,
+            };
             if needed_by.is_some() {
                 held.push(GoneFile { journal, needed_by });
             } else {

@@ -14,7 +14,7 @@ use super::{
 use crate::{
     client::{Client, ClientError, Floor},
     codec::wire,
-    domain::{CheckpointId, JournalName},
+    domain::{CheckpointId, JournalName, Offset},
     env::{fs, task},
 };
 
@@ -72,7 +72,7 @@ pub(crate) async fn preview(
         let mut ids = ids.filter_map(|stat| wire::checkpoint_id_from_pb(stat.id).ok());
         ids.find(|id| Some(*id) >= line)
     };
-    let gone = gone.into_iter().map(|journal| GoneFile {
+    let gone = gone.into_iter().map(|(journal, _)| GoneFile {
         needed_by: needed_by(&journal),
         journal,
     });
@@ -82,8 +82,8 @@ pub(crate) async fn preview(
 /// The worker's journals that match the pattern and have no file.
 #[derive(Debug, Default)]
 pub(super) struct Missing {
-    /// Those that were mirrored from this directory.
-    pub(super) gone: Vec<JournalName>,
+    /// Those that were mirrored from this directory, with their tails.
+    pub(super) gone: Vec<(JournalName, Offset)>,
     /// The others.
     pub(super) unseen: Vec<JournalName>,
 }
@@ -120,7 +120,7 @@ pub(super) async fn missing(
         if !is_from_here {
             missing.unseen.push(journal.clone());
         } else if is_intact {
-            missing.gone.push(journal.clone());
+            missing.gone.push((journal.clone(), found.tail));
         }
     }
     Ok(missing)

@@ -435,6 +435,7 @@ fn a_savepoint_outlasts_a_rotation_and_a_rollback() {
     let prune = Command::PruneJournal(PruneJournal {
         journal,
         epoch: it.worker("a").epoch,
+        expected_tail: None,
     });
     assert_eq!(
         it.accept(&prune),

@@ -482,6 +482,7 @@ impl Step {
             Self::Prune(worker, journal, held) => Command::PruneJournal(PruneJournal {
                 journal: worker_ref(*worker).journal(journal_name(*journal)),
                 epoch: world.epoch(*worker, *held),
+                expected_tail: None,
             }),
             Self::Remove(worker, held, at_once) => Command::RemoveWorker(RemoveWorker {
                 worker: worker_ref(*worker),
