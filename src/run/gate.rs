@@ -32,8 +32,7 @@ pub(super) struct Gate {
     affiliation: Arc<Affiliation>,
     intake: Arc<Intake>,
     pub(super) usage: Arc<Usage>,
-    /// `None`: the program needs no lease, because it has no standby.
-    tenure: Option<Tenure>,
+    tenure: Tenure,
     sync_timeout: Option<Duration>,
     waits: Histogram,
 }
@@ -42,7 +41,7 @@ impl Gate {
     pub(super) fn new(
         journal: &Arc<VolumeJournal>,
         intake: Arc<Intake>,
-        tenure: Option<Tenure>,
+        tenure: Tenure,
         sync_timeout: Option<Duration>,
         waits: Histogram,
     ) -> Self {
@@ -69,25 +68,18 @@ impl Gate {
         self.mirror.durable()
     }
 
-    /// Whether the program needs a lease, and that has run out.
+    /// Whether the lease has run out.
     pub(super) fn is_frozen(&self) -> bool {
-        self.tenure
-            .as_ref()
-            .is_some_and(|it| it.lapsed_for().is_some())
+        self.tenure.lapsed_for().is_some()
     }
 
     pub(super) async fn frozen(&self) {
-        match &self.tenure {
-            Some(tenure) => tenure.lapsed().await,
-            None => std::future::pending().await,
-        }
+        self.tenure.lapsed().await;
     }
 
     /// Waits while the program is frozen; for ever if it does not go on.
     pub(super) async fn thawed(&self) {
-        if let Some(tenure) = self.tenure.as_ref().filter(|it| it.lapsed_for().is_some())
-            && !tenure.valid_for(Duration::ZERO).await
-        {
+        if self.is_frozen() && !self.tenure.valid_for(Duration::ZERO).await {
             std::future::pending().await
         }
     }

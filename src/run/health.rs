@@ -8,13 +8,17 @@ use tokio::sync::watch;
 use super::{
     Host, Ports, Run,
     check::{Checked, pause_while_starting},
+    engine,
     gate::Gate,
     kill,
     ports::Ownership,
     processes,
 };
 use crate::{
-    env::time::{self, Instant},
+    env::{
+        task,
+        time::{self, Instant},
+    },
     pb::ProgramStage,
 };
 
@@ -75,7 +79,7 @@ impl Health<'_> {
         };
         tokio::select! {
             why = failed => why,
-            (never, ()) = futures::future::join(self.follow(checked), self.find_engine()) => match never {},
+            never = self.follow(checked) => match never {},
         }
     }
 
@@ -121,16 +125,25 @@ impl Health<'_> {
         }
     }
 
-    /// Warns of an engine's client that the command line does not show, because a script starts it.
-    async fn find_engine(&self) {
+    /// Returns if the program has started the client of an engine, in a way that its command line and scripts do not show, and could
+    /// therefore run twice. Processes that are not `spared` belong to a check.
+    pub(super) async fn find_engine(&self, spared: &[Pid]) -> String {
         if self.run.engine_client().is_none() {
             time::sleep(SAY_AFTER).await;
-            let mut names = processes::descendants(&[])
-                .into_iter()
-                .filter_map(processes::name);
-            if let Some(client) = names.find(|name| kill::is_engine_client(name)) {
-                kill::warn_of_engine(self.run, &client);
+            let (mut own, checks) = (processes::descendants(&[]), processes::descendants(spared));
+            own.retain(|it| !checks.contains(it));
+            for pid in own {
+                let Some(client) = processes::name(pid).filter(|it| engine::is_client(it)) else {
+                    continue;
+                };
+                let command = task::blocking(move || processes::command_line(pid)).await;
+                let has_kill_command = self.run.kill.is_some();
+                match engine::objection(&command, has_kill_command, &|_| Vec::new()) {
+                    Some(why) => return why,
+                    None => kill::warn_of_engine(self.run, &client),
+                }
             }
         }
+        std::future::pending().await
     }
 }

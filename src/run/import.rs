@@ -21,6 +21,7 @@ use super::{
     Host, Run,
     directory::Directory,
     lease::NO_XATTRS,
+    links,
     live::{BACKLOG_BYTES_MAX, Volume},
     seal::Seal,
     volume::now,
@@ -36,6 +37,7 @@ use crate::{
 
 const IMPORTING: &str = "importing";
 const IMPORTED: &str = "imported";
+const LINKS_NAMED_MAX: usize = 5;
 const FAILURE_SENT_WITHIN: time::Duration = time::Duration::from_secs(10);
 
 /// What becomes of the plain files in a host's directory.
@@ -69,7 +71,33 @@ impl Creation<'_> {
             let (dir, name) = (self.run.dir.display(), name.display());
             return Err(self.host.refuse(format!("{dir} has files, such as {name}; import them with --import, or choose an empty directory")));
         }
+        self.check_links()?;
         begin_import(directory)
+    }
+
+    /// Refuses links through which the program would write outside the mount.
+    fn check_links(&self) -> Result<(), ClientError> {
+        if self.run.allows_outside_links {
+            return Ok(());
+        }
+        let links = links::leading_out(&self.directory.path, &self.directory.plain_files()?)
+            .map_err(|e| ClientError::local("import", &self.run.dir, e))?;
+        let named = links.iter().take(LINKS_NAMED_MAX);
+        let mut named: Vec<_> = named
+            .map(|(link, target)| format!("{} -> {}", link.display(), target.display()))
+            .collect();
+        if let Some(more @ 1..) = links.len().checked_sub(LINKS_NAMED_MAX) {
+            named.push(format!("{more} more"));
+        }
+        match named.is_empty() {
+            true => Ok(()),
+            false => Err(self.host.refuse(format!(
+                "what the program writes through a symbolic link that leads out of the directory \
+                 would not be in the cluster: {}. Replace each such link with its target, or add \
+                 --allow-outside-links to import only the links",
+                named.join(", ")
+            ))),
+        }
     }
 
     fn on_both_sides(&self, name: &OsStr) -> ClientError {
@@ -81,11 +109,11 @@ impl Creation<'_> {
         ))
     }
 
-    /// Refuses originals that have changed since they were copied, and names links whose targets were not copied.
+    /// Refuses originals that have changed since they were copied.
     fn verify(
         &self,
         volume: &mut Volume,
-        (top, directory): (&Path, &Path),
+        directory: &Path,
         names: &[OsString],
         parent: usize,
     ) -> Result<(), ClientError> {
@@ -105,18 +133,10 @@ impl Creation<'_> {
             if found.is_dir() {
                 self.verify(
                     volume,
-                    (top, &path),
+                    &path,
                     &fs::list_dir(&path).map_err(failed)?,
                     copy.number,
                 )?;
-            } else if found.is_symlink()
-                && fs::canonicalize(&path).is_ok_and(|to| !to.starts_with(top))
-            {
-                self.host.note(format!(
-                    "the symbolic link {} leads out of the directory: the cluster keeps only the \
-                     link, and not its target",
-                    path.display()
-                ));
             }
         }
         Ok(())
@@ -257,8 +277,7 @@ impl Creation<'_> {
         dropped.notes().for_each(|note| self.host.note(note));
         if !names.is_empty() {
             journal.mirror().wait_durable(end).await?;
-            let top = &self.directory.path;
-            self.verify(&mut volume, (top, top), &names, ROOT)?;
+            self.verify(&mut volume, &self.directory.path, &names, ROOT)?;
         }
         self.finish(&names).map(|()| volume)
     }

@@ -4,7 +4,7 @@
 //! `run` finishes that work, whichever is alive. Each start has a new file and each attempt locks it, so a late attempt never hits a
 //! later program.
 
-use std::{ffi::OsString, io, os::unix::fs::MetadataExt, path::Path, time::Duration};
+use std::{io, os::unix::fs::MetadataExt, path::Path, time::Duration};
 
 use super::{Run, Variables, directory::Directory, shell};
 use crate::{
@@ -19,16 +19,6 @@ const FILE: &str = "kill-pending";
 /// The shortest and the longest pause between two attempts.
 const REPEAT_AFTER: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(3));
 const WARN_EVERY: Duration = Duration::from_secs(60);
-/// Programs that have a service start their containers.
-const ENGINE_CLIENTS: [&str; 7] = [
-    "ctr",
-    "docker",
-    "docker-compose",
-    "nerdctl",
-    "podman",
-    "podman-compose",
-    "podman-remote",
-];
 
 /// The options that begin with `--kill`.
 #[derive(Debug, Clone)]
@@ -129,53 +119,13 @@ impl PendingKill {
     }
 }
 
-pub(super) fn is_engine_client(name: &str) -> bool {
-    ENGINE_CLIENTS.contains(&name)
-}
-
-/// The client of an engine that a command line starts, also through `sudo` or `sh -c`.
-pub(super) fn engine_client_in(command: &[OsString]) -> Option<&str> {
-    let words = command
-        .iter()
-        .filter_map(|it| it.to_str())
-        .flat_map(str::split_whitespace);
-    let mut names = words.filter_map(|word| word.rsplit('/').next());
-    let client = names.find(|name| is_engine_client(name))?;
-    names
-        .any(|verb| ["run", "start", "up"].contains(&verb))
-        .then_some(client)
-}
-
-/// Names the flags that are missing for an engine.
+/// Names the flag without which an engine cannot enter the mount.
 pub(super) fn warn_of_engine(run: &Run, client: &str) {
-    if run.kill.is_none() {
-        tracing::warn!(
-            "ending {client} may not end its container, which could then run on two hosts; add --kill-command '{client} rm -f NAME'"
-        );
-    }
     if run.is_private() {
         tracing::warn!(
             "only this user may enter {}, so the engine of {client} cannot access it; add \
              --allow-other, and a line `user_allow_other` to /etc/fuse.conf",
             run.dir.display()
         );
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_engines_client_is_found_behind_wrappers_but_not_in_a_path() {
-        for (command, client) in [
-            ("/usr/bin/docker,run,shop", Some("docker")),
-            ("sudo,podman,--url,unix:///run/p,run,shop", Some("podman")),
-            ("sh,-c,cd /etc && exec docker compose up", Some("docker")),
-            ("registry,--root,/srv/docker", None),
-        ] {
-            let command: Vec<_> = command.split(',').map(OsString::from).collect();
-            assert_eq!(engine_client_in(&command), client);
-        }
     }
 }

@@ -18,6 +18,7 @@
 //! status       what the user and `--http-listen` see   idle     many workers without programs, for `bench`
 //! exec         commands beside the program             strays   moves other files aside
 //! variables    what the program and its commands get   env_file   the syntax of `--env-file`
+//! engine       finds a program that is no descendant   links    finds those that lead out of an import
 //! ```
 //!
 //! The format of a volume is in [`format`](crate::client::volume::format), because restores read it, too. The simulation runs only the
@@ -29,6 +30,7 @@ mod chance;
 mod check;
 mod directory;
 mod disk;
+pub(crate) mod engine;
 pub(crate) mod env_file;
 pub(crate) mod exec;
 mod fuse;
@@ -41,6 +43,7 @@ mod import;
 mod intake;
 mod kill;
 mod lease;
+mod links;
 mod live;
 mod mount;
 mod ports;
@@ -95,14 +98,17 @@ pub(crate) struct Run {
     pub(crate) deploy: Option<crate::pb::Deploy>,
     pub(crate) addresses: Option<Addresses>,
     pub(crate) import: bool,
+    pub(crate) allows_outside_links: bool,
     pub(crate) allows_other: bool,
     pub(crate) is_stateless: bool,
     pub(crate) take_over: bool,
     pub(crate) standby: bool,
     /// `None`: as long as the cluster's speed asks for.
     pub(crate) lease: Option<Duration>,
-    /// Zero: the program is killed when its lease runs out.
-    pub(crate) freeze_for: Duration,
+    /// Zero: the program is killed when its lease runs out. `None`: it stays frozen until the lease is renewed or lost.
+    pub(crate) freeze_for: Option<Duration>,
+    /// Whether the program is meant to keep running, so that it may be started again.
+    pub(crate) is_service: bool,
     pub(crate) sync_timeout: Option<Duration>,
     /// Whether only the gate waits for the cluster, and no `fsync`.
     pub(crate) syncs_at_gate: bool,
@@ -125,9 +131,9 @@ pub(crate) struct Run {
 impl Run {
     /// The client of an engine such as Docker, if the program or `--kill-command` names one.
     fn engine_client(&self) -> Option<&str> {
-        kill::engine_client_in(&self.command).or_else(|| {
+        engine::client_in(&self.command).or_else(|| {
             let mut words = self.kill.as_ref()?.command.split([' ', '/']);
-            words.find(|it| kill::is_engine_client(it))
+            words.find(|it| engine::is_client(it))
         })
     }
 

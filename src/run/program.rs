@@ -71,8 +71,7 @@ impl Program {
         directory: Option<&Path>,
     ) -> io::Result<Self> {
         process::set_child_subreaper(Some(process::getpid()))?;
-        let (pipe, inherited) =
-            GuardPipe::open(run.standby.then(|| held.tenure.clone()), &host.renewals.1)?;
+        let (pipe, inherited) = GuardPipe::open(held.tenure.clone(), &host.renewals.1)?;
         fcntl_setfd(&inherited, FdFlags::empty())?;
         let mut flags = [
             &run.guard_flags[..],

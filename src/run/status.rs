@@ -172,16 +172,13 @@ impl Status {
 
     /// What to add to the answer of a probe, if this holder's lease has run out.
     pub(crate) fn lapse(&self) -> Option<String> {
-        let Role::Holder(gate, tenure) = &*self.role.lock() else {
+        let Role::Holder(_, tenure) = &*self.role.lock() else {
             return None;
         };
         let (seconds, why) = (tenure.lapsed_for()?.as_secs(), tenure.why_late());
-        let frozen = if gate.is_frozen() {
-            "it is frozen, because "
-        } else {
-            ""
-        };
-        Some(format!("{frozen}its lease ran out {seconds} s ago: {why}"))
+        Some(format!(
+            "it is frozen, because its lease ran out {seconds} s ago: {why}"
+        ))
     }
 
     pub(super) fn count(&self, failure: &RenewalFailure) {

@@ -4,7 +4,7 @@ use std::{convert::Infallible, time::Duration};
 
 use tokio::sync::SetOnce;
 
-use super::{Host, Ports, Run, kill, processes::Status};
+use super::{Host, Ports, Run, engine, processes::Status};
 use crate::{
     client::retry::Backoff,
     domain::Epoch,
@@ -76,7 +76,7 @@ impl Usage {
 /// False for an operator who looks at the files, and for an engine's client, which reads only its compose file and its variables.
 fn may_be_program(thread: u32) -> bool {
     Status::of_caller(thread).is_none_or(|it| {
-        !kill::is_engine_client(it.name()) && (it.is_in_container() || it.is_descendant())
+        !engine::is_client(it.name()) && (it.is_in_container() || it.is_descendant())
     })
 }
 

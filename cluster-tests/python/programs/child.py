@@ -100,6 +100,8 @@ def terminal(*line: str) -> None:
     fcntl.ioctl(master, termios.TIOCSWINSZ, struct.pack("4H", 30, 90, 0, 0))
     expect("", b"resized")
     expect("\x1a", b"saved", b"Stopped")
+    # The default lease expires meanwhile, which must not cost the editor its life.
+    time.sleep(4)
     expect("fg; echo code $?\n", b"resumed")
     expect("word\n", b"got WORD", b"code 0")
 

@@ -18,7 +18,7 @@ spec:
       priorityClassName: system-node-critical
       enableServiceLinks: false
       tolerations: [{operator: Exists}]
-      # So `run` sees that a process which waits in fsync was killed, and the driver sees which containers use a mount.
+      # So `run` sees that a process which waits in fsync was killed, and can freeze the pods, and the driver sees which containers use a mount.
       hostPID: true
       containers:
         - name: node

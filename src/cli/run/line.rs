@@ -11,7 +11,7 @@ use crate::{
     cli::worker_name::Named,
     console::Failure,
     domain::WorkerRef,
-    run::{APP, Publish, Variables},
+    run::{APP, Publish, Variables, engine},
     ssh::deploy::{HOST, RunCommand},
 };
 
@@ -29,7 +29,7 @@ impl Args for RunFlags {
             Run::augment_args(Command::new("run")).mut_args(|it| match it.get_id().as_str() {
                 "dir" | "command" => unless_removed(it),
                 "standby" | "take_over" => it.hide(true),
-                "freeze_for" => it.requires(Reset),
+                "freeze_for" => it.help("How long the program stays frozen without a lease before it is killed; with 0 or --kill-command it is killed at once [default: 5m]"),
                 "advertise" => it.value_parser(advertise),
                 "workdir" => it.help("Working directory of the program [default: --dir]"),
                 "env_file" => it.help("File on this machine with environment variables for the program, its check and `exec`, in dotenv's syntax; on the hosts only --user may read it"),
@@ -122,6 +122,10 @@ impl RunFlags {
                     id.replace('_', "-")
                 )));
             }
+        }
+        let has_kill_command = run.kill.kill_command.is_some();
+        if let Some(why) = engine::objection(&run.command, has_kill_command, &|_| Vec::new()) {
+            return Err(Failure::usage(why));
         }
         run.clients.check_ports()
     }

@@ -36,6 +36,8 @@ use crate::{
 };
 pub(super) use exec::Exec;
 
+const STANDBY_FREEZE_FOR: Duration = Duration::from_mins(5);
+
 /// Run a program on a replicated directory, with optional failover
 ///
 /// What it has fsynced survives the loss of its host.
@@ -72,6 +74,9 @@ pub(super) struct Run {
     /// Import the directory's existing files, if the worker is new
     #[arg(long, help_heading = "Files")]
     import: bool,
+    /// Import symbolic links that lead out of the directory; what the program writes through them is not replicated
+    #[arg(long, help_heading = "Files")]
+    allow_outside_links: bool,
     /// Open the mount to other users, such as Docker, as far as the files' modes allow; needs `user_allow_other` in /etc/fuse.conf [default: only if `run` is root]
     #[arg(long, help_heading = "Files")]
     allow_other: bool,
@@ -82,7 +87,7 @@ pub(super) struct Run {
     #[arg(long, help_heading = "Failover")]
     take_over: bool,
     /// Keep a copy while another host is the primary, and start the program when that host is lost
-    /// (failover); freeze the program while this host's lease is expired
+    /// (failover)
     #[arg(long, help_heading = "Failover")]
     standby: bool,
     /// How long the primary counts as alive after its last contact with the cluster: 2s to 1h
@@ -90,8 +95,12 @@ pub(super) struct Run {
     #[arg(long, value_name = "DURATION", value_parser = lease, help_heading = "Failover")]
     lease: Option<Duration>,
     /// How long the program stays frozen without a lease before it is killed; with 0 or --kill-command it is killed at once
-    #[arg(long, value_name = "DURATION", value_parser = duration_or_zero, default_value = "5m", requires = "standby", help_heading = "Failover")]
-    freeze_for: Duration,
+    /// [default: 5m with --standby; otherwise no limit, or --sync-timeout if there is neither --publish nor --check]
+    #[arg(long, value_name = "DURATION", value_parser = duration_or_zero, help_heading = "Failover")]
+    freeze_for: Option<Duration>,
+    /// Set by the driver for Kubernetes: the pods in this directory of the kubelet that have the mount are frozen and killed with the program
+    #[arg(long, hide = true)]
+    pods_dir: Option<String>,
     /// Name under which `worker show` and messages list this host [default: its hostname]
     #[arg(long, value_name = "NAME", value_parser = host_name, help_heading = "Failover")]
     host_name: Option<String>,
@@ -254,6 +263,8 @@ impl Run {
                 humantime::format_duration(self.kill.kill_timeout)
             ));
         }
+        flags.extend((!self.standby).then(|| "--refreeze".into()));
+        flags.extend(self.pods_dir.iter().map(|it| format!("--pods-dir={it}")));
         flags.extend(context.output.is_json().then(|| "--output=json".into()));
         flags.push(format!(
             "--log-format={}",
@@ -280,12 +291,25 @@ impl Run {
         Ok(variables)
     }
 
-    /// Returns the program's exit code.
-    pub(super) fn run(mut self, context: &Context) -> Result<u8, Failure> {
-        // What the command ends is no descendant of the guard, and so cannot be frozen.
-        if self.kill.kill_command.is_some() {
-            self.freeze_for = Duration::ZERO;
+    fn is_service(&self) -> bool {
+        let has_check = self.clients.check(&Variables::default()).is_some();
+        self.standby || has_check || !self.clients.publish.is_empty()
+    }
+
+    fn freeze_for(&self) -> Option<Duration> {
+        match self.freeze_for {
+            // What the command ends is no descendant of the guard, and so cannot be frozen.
+            _ if self.kill.kill_command.is_some() => Some(Duration::ZERO),
+            Some(given) => Some(given),
+            None if self.standby => Some(STANDBY_FREEZE_FOR),
+            // A frozen command could not react to the EIO, and its caller does not want to wait.
+            None => self.sync_timeout.filter(|_| !self.is_service()),
         }
+    }
+
+    /// Returns the program's exit code.
+    pub(super) fn run(self, context: &Context) -> Result<u8, Failure> {
+        let (freeze_for, is_service) = (self.freeze_for(), self.is_service());
         let signals = Signals::install(signals::ignored()).context("cannot listen for signals")?;
         let interrupt = signals.interrupt();
         log::start(&self.log)?;
@@ -330,12 +354,14 @@ impl Run {
                 command: self.command,
                 addresses: addresses.map(arguments::addresses).transpose()?,
                 import: self.import,
+                allows_outside_links: self.allow_outside_links,
                 allows_other: self.allow_other,
                 is_stateless: self.stateless,
                 take_over: self.take_over,
                 standby: self.standby,
                 lease: self.lease,
-                freeze_for: self.freeze_for,
+                freeze_for,
+                is_service,
                 sync_timeout: self.sync_timeout,
                 syncs_at_gate: self.clients.fsync == clients::Fsync::AtGate,
                 sync_writes: self.sync_writes,
@@ -374,15 +400,21 @@ pub(super) struct RunGuard {
     /// The soft limit of open files for the program
     #[arg(long)]
     open_files: Option<u64>,
-    /// The worker, for those who list processes
-    #[arg(long = "worker")]
-    _worker: Option<String>,
+    /// The worker, for --pods-dir and for those who list processes
+    #[arg(long)]
+    worker: Option<String>,
+    /// As for `run`
+    #[arg(long)]
+    pods_dir: Option<PathBuf>,
+    /// Freeze a program again that somebody else has stopped or continued, instead of killing it
+    #[arg(long)]
+    refreeze: bool,
     /// The file that says whether --kill-command is still to be run
     #[arg(long)]
     kill_pending: Option<PathBuf>,
-    /// As for `run`
-    #[arg(long, value_parser = duration_or_zero, default_value = "0s")]
-    freeze_for: Duration,
+    /// As for `run` [default: no limit]
+    #[arg(long, value_parser = duration_or_zero)]
+    freeze_for: Option<Duration>,
     /// As for `run`
     #[arg(long, value_parser = arguments::positive_duration, default_value = "30s")]
     stop_timeout: Duration,
@@ -419,14 +451,16 @@ impl RunGuard {
                 .zip(self.kill_pending)
                 .map(|(kill, path)| PendingKill::open(&kill, &path));
             let kill = kill.transpose().context("cannot prepare --kill-command")?;
-            return Ok(guard::guard(
-                pipe,
-                &self.command,
-                (self.stop_timeout, self.freeze_for),
-                kill,
-                &note,
-            )
-            .context("`dos-guard` cannot supervise the program for `run`")?);
+            let worker = self.worker.and_then(|it| it.parse().ok());
+            let pods = self.pods_dir.zip(worker);
+            let terms = guard::Terms {
+                stop_timeout: self.stop_timeout,
+                freeze_for: self.freeze_for,
+                refreezes: self.refreeze,
+                pods: pods.map(|(directory, worker)| guard::Pods::new(directory, &worker)),
+            };
+            return Ok(guard::guard(pipe, &self.command, terms, kill, &note)
+                .context("`dos-guard` cannot supervise the program for `run`")?);
         }
         let error = match &self.env_file {
             Some(path) => {

@@ -35,6 +35,19 @@ pub(crate) fn source_at(directory: &Path) -> Option<String> {
     mount_at(directory).map(|(source, _)| source)
 }
 
+/// The places at which a source is mounted.
+#[cfg(feature = "cli")]
+pub(crate) fn points_of(source: &str) -> Vec<PathBuf> {
+    let listed = fs::read(Path::new("/proc/self/mountinfo")).unwrap_or_default();
+    let points = listed.split(|byte| *byte == b'\n').filter_map(|line| {
+        let mut fields = line.split(|byte| *byte == b' ');
+        let point = fields.nth(4)?;
+        let found = fields.skip_while(|field| *field != b"-").nth(2)?;
+        (found == source.as_bytes()).then(|| unescaped(point))
+    });
+    points.collect()
+}
+
 /// The user whose `run` has mounted a directory, given without links.
 #[cfg(feature = "cli")]
 pub(crate) fn user_of_run_at(directory: &Path) -> Option<u32> {

@@ -50,8 +50,7 @@ pub(in crate::run) struct Turn {
     /// Then there is no program, and only `exec --stopped` is admitted.
     pub(in crate::run) is_maintenance: bool,
     pub(in crate::run) gate: Gate,
-    /// `None`: the program needs no lease.
-    pub(in crate::run) tenure: Option<Tenure>,
+    pub(in crate::run) tenure: Tenure,
 }
 
 /// Counts the commands of `exec --stopped`: each has a receiver while it waits or runs.
@@ -87,7 +86,7 @@ impl Commands {
             status: host.status.clone(),
             maintenance: Maintenance::default(),
             renewals: host.renewals.1.clone(),
-            guard_flags: guard::time_flags(run).into(),
+            guard_flags: guard::time_flags(run),
             variables: run.variables.clone(),
         });
         let mut listening = JoinSet::new();

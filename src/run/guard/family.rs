@@ -6,8 +6,10 @@ use rustix::process::{self, Pid, Signal, WaitId, WaitIdOptions, WaitOptions, Wai
 use signal_hook::consts::SIGSTOP;
 
 use super::{
+    Terms,
     courier::Courier,
     freezer::{Frozen, Thawed},
+    pods::Pods,
     send,
 };
 use crate::{
@@ -23,6 +25,8 @@ pub(super) struct Family<'a> {
     run: Option<Pid>,
     /// The one that the guard has started.
     main: Pid,
+    pods: Option<Pods>,
+    refreezes: bool,
     has_terminal: bool,
     stop_timeout: Duration,
     note: &'a dyn Fn(&str),
@@ -40,14 +44,16 @@ impl<'a> Family<'a> {
         run: Option<Pid>,
         main: Pid,
         courier: Courier,
-        stop_timeout: Duration,
+        terms: Terms,
         note: &'a dyn Fn(&str),
     ) -> Self {
         Self {
             run,
             main,
             has_terminal: fs::open(Path::new("/dev/tty")).is_ok(),
-            stop_timeout,
+            pods: terms.pods,
+            refreezes: terms.refreezes,
+            stop_timeout: terms.stop_timeout,
             note,
             courier,
             is_asked_to_stop: false,
@@ -60,7 +66,11 @@ impl<'a> Family<'a> {
 
     /// Freezes the program, or checks that it still is frozen. If it must be killed instead, says why and returns false.
     pub(super) fn keep_frozen(&mut self) -> bool {
+        let pods = self.pods.as_mut().map_or(Ok(()), Pods::keep_frozen);
         let kept = match &mut self.frozen {
+            frozen if self.refreezes && self.exited.is_none() => frozen
+                .get_or_insert_default()
+                .hold(&mut || descendants(&[])),
             Some(frozen) => frozen.check(),
             None if self.exited.is_some() => {
                 Err("its main process has exited, and left other processes behind".into())
@@ -72,12 +82,13 @@ impl<'a> Family<'a> {
             ),
             None => Frozen::freeze().map(|frozen| self.frozen = Some(frozen)),
         };
-        kept.inspect_err(|why| {
-            (self.note)(&format!(
-                "killing the program, which has no lease and cannot be frozen: {why}"
-            ))
-        })
-        .is_ok()
+        kept.and(pods)
+            .inspect_err(|why| {
+                (self.note)(&format!(
+                    "killing the program, which has no lease and cannot be frozen: {why}"
+                ))
+            })
+            .is_ok()
     }
 
     /// To be called again and again while the lease is valid.
@@ -86,12 +97,13 @@ impl<'a> Family<'a> {
             self.thawed = Some(frozen.thaw());
         }
         self.thawed.take_if(|it| it.settle());
+        self.pods.iter_mut().for_each(Pods::keep_thawed);
     }
 
     /// A shell script does not pass a request to stop on to its server, so that gets it too. A server stops its own processes.
     pub(super) fn pass_on(&mut self, signal: Signal) {
-        if signal == Signal::CONT && self.frozen.is_some() {
-            return;
+        if let Some(frozen) = self.frozen.as_mut().filter(|_| signal == Signal::CONT) {
+            return frozen.continue_later(self.main);
         }
         let is_for_all = [Signal::TERM, Signal::INT].contains(&signal);
         self.is_asked_to_stop |= is_for_all || signal == Signal::QUIT;
@@ -110,6 +122,7 @@ impl<'a> Family<'a> {
             send(self.main, Signal::KILL);
         }
         processes::doom_descendants(&[]);
+        self.pods.into_iter().for_each(Pods::kill);
     }
 
     /// Returns the program's exit code once its last process has exited, or has had its time.
@@ -122,6 +135,10 @@ impl<'a> Family<'a> {
                 Ok(Some((pid, status))) if self.frozen.is_some() => {
                     if let Some(code) = code_of(status).filter(|_| pid == self.main) {
                         return Ok(Some(code));
+                    }
+                    // The lease is renewed only if `run` goes on, too.
+                    if pid == self.main && status.continued() {
+                        self.follow(status);
                     }
                 }
                 Ok(Some((pid, status))) if pid == self.main && self.exited.is_none() => {

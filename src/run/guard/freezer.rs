@@ -44,7 +44,7 @@ impl Frozen {
         // One sweep may miss a process whose parent is exiting.
         while !frozen.is_complete {
             let is_late = uptime() > began + FREEZES_WITHIN;
-            let is_halted = frozen.sweep(began + PARENTS_STOP_WITHIN)?;
+            let is_halted = frozen.sweep(descendants(&[]), began + PARENTS_STOP_WITHIN)?;
             if !is_halted {
                 if is_late {
                     return Err("it could not be frozen in time".into());
@@ -58,14 +58,32 @@ impl Frozen {
 
     /// Fails if somebody else has continued a process. Stops one whose `fork` had been asleep in the kernel.
     pub(super) fn check(&mut self) -> Result<(), String> {
-        self.sweep(Duration::ZERO).map(drop)
+        self.sweep(descendants(&[]), Duration::ZERO).map(drop)
+    }
+
+    /// Stops the processes that `list` gives, also those that somebody has continued since the last call. A thread that is slow to stop
+    /// is no error: it cannot leave the kernel, and the next call finds a child that it forks.
+    pub(super) fn hold(&mut self, list: &mut dyn FnMut() -> Vec<Pid>) -> Result<(), String> {
+        let began = uptime();
+        while !self.sweep(list(), began + PARENTS_STOP_WITHIN)? && uptime() < began + FREEZES_WITHIN
+        {
+            std::thread::park_timeout(Duration::from_millis(1));
+        }
+        Ok(())
+    }
+
+    /// Has a process continued at the thaw, even if it was stopped before the freeze.
+    pub(super) fn continue_later(&mut self, process: Pid) {
+        if !self.stopped.contains(&process) {
+            self.stopped.push(process);
+        }
     }
 
     /// Stops all threads, and returns whether all were halted before. Parents go first, so that none reacts to the stop of its child;
     /// until the uptime `patient_until`, each is waited for.
-    fn sweep(&mut self, patient_until: Duration) -> Result<bool, String> {
+    fn sweep(&mut self, all: Vec<Pid>, patient_until: Duration) -> Result<bool, String> {
         let mut is_halted = true;
-        for process in descendants(&[]) {
+        for process in all {
             if processes::is_hidden(process) {
                 return Err(format!(
                     "/proc hides pid {process} (hidepid, or ProtectProc in the unit), so that \

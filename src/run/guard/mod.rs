@@ -9,6 +9,7 @@ mod courier;
 mod family;
 mod freezer;
 mod pipe;
+mod pods;
 
 use std::{
     ffi::OsString,
@@ -48,6 +49,7 @@ use courier::Courier;
 use family::Family;
 pub(super) use pipe::GuardPipe;
 use pipe::Message;
+pub(crate) use pods::Pods;
 
 /// The signal by which the guard ends itself when the lease has run out: every exit code may be the program's.
 const EXPIRED: Signal = Signal::ALARM;
@@ -55,6 +57,18 @@ const EXPIRED: Signal = Signal::ALARM;
 const WAKE_EVERY: Duration = Duration::from_millis(100);
 /// How soon it is noticed that somebody has continued a frozen process. Of the main one the kernel tells at once.
 const CHECK_FROZEN_EVERY: Duration = Duration::from_millis(20);
+
+/// How a guard treats its program.
+#[derive(Debug)]
+pub(crate) struct Terms {
+    pub(crate) stop_timeout: Duration,
+    /// As [`Run::freeze_for`].
+    pub(crate) freeze_for: Option<Duration>,
+    /// Whether a program that somebody else stops or continues is frozen again, instead of killed. Without `--standby` it may be an
+    /// editor after Ctrl-Z, and nothing would start it again.
+    pub(crate) refreezes: bool,
+    pub(crate) pods: Option<Pods>,
+}
 
 /// This program as `run-guard FLAGS -- COMMAND`, even if its file was replaced since.
 pub(super) fn command(flags: &[String], program: &[OsString]) -> Command {
@@ -74,12 +88,15 @@ pub(super) fn worker_flag(worker: &WorkerRef) -> String {
 }
 
 /// The limits that hold for the program and for the commands of `exec` alike.
-pub(super) fn time_flags(run: &Run) -> [String; 2] {
-    [
-        ("stop-timeout", run.stop_timeout),
+pub(super) fn time_flags(run: &Run) -> Vec<String> {
+    let times = [
+        ("stop-timeout", Some(run.stop_timeout)),
         ("freeze-for", run.freeze_for),
-    ]
-    .map(|(flag, time)| format!("--{flag}={}", humantime::format_duration(time)))
+    ];
+    let flag = |(flag, time): (&str, Option<Duration>)| {
+        Some(format!("--{flag}={}", humantime::format_duration(time?)))
+    };
+    times.into_iter().filter_map(flag).collect()
 }
 
 /// The exit code of the program whose guard has exited so; `None` if the guard has killed it.
@@ -95,7 +112,7 @@ pub(super) fn code_of(status: ExitStatus) -> Option<u8> {
 pub(crate) fn guard(
     pipe: u32,
     program: &[OsString],
-    (stop_timeout, freeze_for): (Duration, Duration),
+    terms: Terms,
     kill: Option<PendingKill>,
     note: &dyn Fn(&str),
 ) -> io::Result<u8> {
@@ -121,7 +138,8 @@ pub(crate) fn guard(
             processes::skip_to_round_id();
         }
         let child = command(&[format!("--parent={}", std::process::id())], program).spawn()?;
-        let mut family = Family::new(run, Pid::from_child(&child), courier, stop_timeout, note);
+        let freeze_for = terms.freeze_for;
+        let mut family = Family::new(run, Pid::from_child(&child), courier, terms, note);
         let watched = watch(&pipe, &mut family, deadline, freeze_for);
         family.kill();
         if let Some((kill, runtime)) = kill {
@@ -161,7 +179,7 @@ fn watch(
     pipe: &File,
     family: &mut Family<'_>,
     mut deadline: Duration,
-    freeze_for: Duration,
+    freeze_for: Option<Duration>,
 ) -> io::Result<Option<u8>> {
     // A process group is not enough: the program's exit would then orphan the group of `run`, and the kernel hangs up such a group if a
     // member is stopped.
@@ -177,7 +195,7 @@ fn watch(
         }
         let now = uptime();
         let left = match now.checked_sub(deadline) {
-            Some(lapsed_for) if lapsed_for >= freeze_for => return Ok(None),
+            Some(lapsed_for) if freeze_for.is_some_and(|it| lapsed_for >= it) => return Ok(None),
             Some(lapsed_for)
                 if !planted::has(Bug::ThawsWithoutLease) || lapsed_for < WAKE_EVERY =>
             {

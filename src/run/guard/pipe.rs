@@ -53,25 +53,20 @@ pub(in crate::run) struct GuardPipe {
 impl GuardPipe {
     /// Also returns the guard's end. Passes the deadlines of a `tenure` on, from the thread of the `renewals`.
     pub(in crate::run) fn open(
-        tenure: Option<Tenure>,
+        mut tenure: Tenure,
         renewals: &Handle,
     ) -> io::Result<(Self, PipeReader)> {
         let (reader, pipe) = io::pipe()?;
         ioctl_fionbio(&pipe, true)?;
         let (pipe, mut deadlines) = (Arc::new(pipe), JoinSet::new());
-        send(
-            &pipe,
-            Message::Deadline(tenure.as_ref().map_or(Duration::MAX, Tenure::deadline)),
-        );
-        if let Some(mut tenure) = tenure {
-            let pipe = pipe.clone();
-            let passing = async move {
-                while tenure.changed().await {
-                    send(&pipe, Message::Deadline(tenure.deadline()));
-                }
-            };
-            deadlines.spawn_on(passing, renewals);
-        }
+        send(&pipe, Message::Deadline(tenure.deadline()));
+        let passed_to = pipe.clone();
+        let passing = async move {
+            while tenure.changed().await {
+                send(&passed_to, Message::Deadline(tenure.deadline()));
+            }
+        };
+        deadlines.spawn_on(passing, renewals);
         Ok((Self { pipe, deadlines }, reader))
     }
 

@@ -21,7 +21,7 @@ use super::{
 use crate::{
     domain::WorkerRef,
     env::time::Instant,
-    run::{guard, kill, processes},
+    run::{engine, guard, processes},
 };
 
 const PROBE_WITHIN: Duration = Duration::from_millis(500);
@@ -80,7 +80,7 @@ impl Ownership {
             || processes::descendants(&[])
                 .into_iter()
                 .filter_map(processes::name)
-                .any(|it| kill::is_engine_client(&it))
+                .any(|it| engine::is_client(&it))
     }
 
     /// Fails with the name of a listener's owner, unless that is the program.

@@ -7,7 +7,9 @@ mod status;
 
 use std::{
     collections::{HashMap, HashSet},
+    ffi::OsString,
     io,
+    os::unix::ffi::OsStringExt,
     path::{Path, PathBuf},
 };
 
@@ -42,6 +44,13 @@ fn ids_in(directory: PathBuf) -> impl Iterator<Item = Pid> {
 
 pub(super) fn name(pid: Pid) -> Option<String> {
     Status::of(pid).map(|it| it.name().to_owned())
+}
+
+/// This may wait for a process that is inside `execve`.
+pub(super) fn command_line(pid: Pid) -> Vec<OsString> {
+    let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    let words = line.split(|byte| *byte == 0);
+    words.map(|it| OsString::from_vec(it.to_vec())).collect()
 }
 
 /// What a process has open, and its working directory. Fails if this user may not know.

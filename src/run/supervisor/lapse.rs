@@ -1,4 +1,4 @@
-//! What `run --standby` does while its lease has run out. The guard freezes and thaws the program; this says so, and ends the turn when
+//! What `run` does while its lease has run out. The guard freezes and thaws the program; this says so, and ends the turn when
 //! waiting is of no use.
 
 use std::{collections::HashSet, time::Duration};
@@ -33,7 +33,7 @@ impl<'a> Lapse<'a> {
 
     /// Fails if the program is without a lease for too long, or at all unless it `may_wait`.
     pub(super) fn check(&mut self, may_wait: impl Fn() -> bool) -> Result<(), Ended> {
-        let Some(lapsed_for) = self.tenure.lapsed_for().filter(|_| self.run.standby) else {
+        let Some(lapsed_for) = self.tenure.lapsed_for() else {
             if let Some(since) = self.since.take() {
                 let seconds = uptime().saturating_sub(since).as_secs_f64();
                 self.host.note(format!(
@@ -43,18 +43,17 @@ impl<'a> Lapse<'a> {
             }
             return Ok(());
         };
-        if lapsed_for >= self.run.freeze_for || !may_wait() {
+        if self.run.freeze_for.is_some_and(|it| lapsed_for >= it) || !may_wait() {
             return Err(Ended::Expired);
         }
         if self.since.is_none() {
             self.since = Some(self.tenure.deadline());
             self.host.status.freezes.inc();
-            let (why, limit) = (
-                self.tenure.why_late(),
-                humantime::format_duration(self.run.freeze_for),
-            );
+            let limit = self.run.freeze_for.map(humantime::format_duration);
             tracing::warn!(
-                "the program is frozen until its lease is renewed, for up to {limit}: {why}"
+                "the program is frozen until its lease is renewed{}: {}",
+                limit.map_or(String::new(), |it| format!(", for up to {it}")),
+                self.tenure.why_late()
             );
         }
         if let Some(failure) = self.tenure.failure()

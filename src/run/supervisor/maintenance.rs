@@ -25,7 +25,7 @@ impl Supervisor<'_> {
             guard: None,
             is_maintenance: true,
             gate: serving.gate.clone(),
-            tenure: self.run.standby.then(|| held.tenure.clone()),
+            tenure: held.tenure.clone(),
         });
 
         let mut ended = Ok(());

@@ -31,7 +31,7 @@ use crate::{
     },
     pb::ProgramStage,
     run::{
-        Condition, Event, PendingKill, Ports,
+        Condition, Event, PendingKill, Ports, engine,
         exec::Turn,
         fuse::{Reads, Requests, Unanswered, XattrRequests},
         gate::Gate,
@@ -86,6 +86,8 @@ enum Exit {
     /// `run` has got SIGTERM, and the program has not exited.
     Terminated,
     Unhealthy(String),
+    /// It must not be started again with these flags.
+    Refused(String),
     HandedOver(Handover),
 }
 
@@ -179,8 +181,7 @@ impl Supervisor<'_> {
         match exit {
             Exit::Code(code) if is_asked => Ok((code, volume)),
             Exit::Code(code) => {
-                let is_service = run.standby || run.check.is_some() || !self.ports.is_empty();
-                match code != 0 || is_service && !was_stable {
+                match code != 0 || run.is_service && !was_stable {
                     true => {
                         held.report_failure(format!("it has exited with code {code}"))
                             .await
@@ -190,6 +191,7 @@ impl Supervisor<'_> {
                 Ok((code, volume))
             }
             Exit::Terminated => Ok((exit_code(SIGKILL), volume)),
+            Exit::Refused(why) => Err(host.refuse(why).into()),
             _ if self.is_stopping => Ok((0, volume)),
             Exit::HandedOver(why) => {
                 self.last_turn = keep(volume);
@@ -221,6 +223,10 @@ impl Supervisor<'_> {
         let serving = self.mount(volume, held).await?;
 
         let program = check_workdir(run.workdir.as_deref()).and_then(|()| {
+            // Only now can a script in the mount be read.
+            if let Some(why) = engine::objection_here(run, self.workdir.as_deref()) {
+                return Err(host.refuse(why));
+            }
             Program::start(run, host, held, kill, self.workdir.as_deref())
                 .map_err(|e| ClientError::local("start", &run.command[0], e))
         });
@@ -230,7 +236,7 @@ impl Supervisor<'_> {
             guard: program.guard(),
             is_maintenance: false,
             gate: serving.gate.clone(),
-            tenure: run.standby.then(|| held.tenure.clone()),
+            tenure: held.tenure.clone(),
         });
         Ok((serving, program))
     }
@@ -303,7 +309,7 @@ impl Supervisor<'_> {
         let gate = Gate::new(
             &journal,
             live.intake.clone(),
-            run.standby.then(|| held.tenure.clone()),
+            held.tenure.clone(),
             run.sync_timeout,
             waits.clone(),
         );
@@ -556,6 +562,7 @@ async fn reason_to_stop(
             host.note(format!("ending the program: {why}"));
             return (Exit::Unhealthy(why), FAILED_STOPS_WITHIN.min(run.stop_timeout));
         }
+        why = health.find_engine(own) => return (Exit::Refused(why), run.stop_timeout),
         to = held.await_switchover(), if run.standby => {
             host.note(format!("stopping the program for a switchover to {to}"));
             (Exit::HandedOver(Handover::Switchover), run.stop_timeout)

@@ -14,6 +14,7 @@ use crate::{
         Host, Run,
         candidate::Candidate,
         directory::{Busy, Directory},
+        engine,
         health::Obstacle,
         import::Creation,
         is_transient,
@@ -28,11 +29,15 @@ const EXIT_WITHIN: Duration = Duration::from_secs(1);
 /// How often a standby looks whether it could start the program.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// With `--take-over`, gets the directory from the worker's holder, by taking its lease.
+/// Refuses a command that could run twice, before anything changes. With `--take-over`, gets the directory from the worker's holder, by
+/// taking its lease.
 pub(super) async fn lock_directory(
     run: &Run,
     host: &Host,
 ) -> Result<(Directory, Option<Held>), ClientError> {
+    if let Some(why) = engine::objection_here(run, run.workdir.as_deref()) {
+        return Err(host.refuse(why));
+    }
     let (mut held, mut deadline) = (None, time::deadline(EXIT_WITHIN));
     loop {
         let source = match Directory::lock(&run.dir).await? {

@@ -183,7 +183,7 @@ async fn a_program_that_fails_its_check_is_replaced_unless_the_cluster_is_the_ca
     phase("without a standby: not before the first success, and then in place");
     a.sh("touch /srv/broken").await;
     let mut alone = a.start(&format!(
-        "$RUN --http-listen 127.0.0.1:7423 {checked} -- {SHOP}"
+        "$RUN --lease 10m --http-listen 127.0.0.1:7423 {checked} -- {SHOP}"
     ));
     eventually("it listens", WITHIN, async || {
         check(

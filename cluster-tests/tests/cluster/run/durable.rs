@@ -31,7 +31,11 @@ async fn a_change_of_names_waits_only_in_the_process_that_has_synced_the_file() 
 
     phase("without a cluster, each commit fails like an fsync, and is taken back");
     let _holder = b
-        .hold("--sync-timeout 2s --sync-writes log", "echo one > log", "")
+        .hold(
+            "--lease 10m --sync-timeout 2s --sync-writes log",
+            "echo one > log",
+            "",
+        )
         .await;
     let mut names = b.start(&format!("{COMMITS} names"));
     names.says("synced").await;
@@ -179,7 +183,7 @@ async fn with_fsync_at_the_gate_only_answers_commands_and_the_exit_wait() {
         return;
     };
     let [public, local] = [(); 2].map(|()| free_address());
-    let flags = format!("--lease 2s --fsync at-gate --publish {public}={local}");
+    let flags = format!("--lease 10m --fsync at-gate --publish {public}={local}");
     a.fails(
         "$RUN --fsync at-gate -- true",
         2,
@@ -221,6 +225,7 @@ async fn with_fsync_at_the_gate_only_answers_commands_and_the_exit_wait() {
     command.exits_with(0, "").await;
     assert!(is_answered(&gated, site::WITHIN) && is_answered(&order(&public), site::WITHIN));
     drop(run);
+    site::free_lease(&cluster).await;
 
     let mut run = b
         .hold(

@@ -49,6 +49,44 @@ async fn a_program_that_answers_without_using_a_file_is_a_warning_and_a_finding(
 }
 
 #[tokio::test]
+async fn a_program_that_could_run_twice_or_write_outside_the_mount_is_refused() {
+    let Some((cluster, a, _)) = two_hosts().await else {
+        return;
+    };
+    a.sh("mkdir /srv/app; cd /srv/app; ln -s /bin/true docker; printf '#!/bin/sh\n/srv/app/docker run shop\n' >start; chmod +x start")
+        .await;
+    let deploy = "unshare -n $BIN deploy --ssh 127.0.0.1 --dry-run --timeout 1s --user shop shop/db --dir /srv/shop";
+    for (line, code) in [
+        ("$RUN --standby -- /srv/app/docker run shop", 4),
+        ("$RUN -- env A=1 sh -c 'cd /; /srv/app/start'", 4),
+        (&format!("{deploy} -- sudo docker compose up"), 2),
+    ] {
+        a.fails(line, code, &["add --kill-command"]).await;
+    }
+    a.sh("test ! -e /srv/shop").await;
+
+    phase("a link to another disk");
+    a.sh("mkdir /srv/shop /srv/fast; cp /srv/app/start /srv/shop; ln -s ../fast /srv/shop/log")
+        .await;
+    let words = ["/srv/shop/log -> /srv/fast", "--allow-outside-links"];
+    a.fails("$RUN --import -- true", 4, &words).await;
+    assert_eq!(a.sh("ls -A /srv/shop").await, "log\nstart\n");
+    a.sh("$RUN --import --allow-outside-links -- test -L /srv/shop/log")
+        .await;
+
+    phase("a script in the mount");
+    a.fails("$RUN -- /srv/shop/start", 4, &["add --kill-command"])
+        .await;
+    a.sh("$RUN --kill-command true -- /srv/shop/start").await;
+
+    phase("a client that only the list of processes shows");
+    let hidden = r#"printf '#!/bin/sh\ncat\n' >/srv/podman; chmod +x /srv/podman
+        mkfifo /srv/open; ENGINE=/srv/podman $RUN -- sh -c '$ENGINE run shop' <>/srv/open"#;
+    a.fails(hidden, 4, &["add --kill-command"]).await;
+    cluster.finish().await;
+}
+
+#[tokio::test]
 async fn a_users_mount_is_open_to_others_only_on_request_and_as_far_as_the_modes_allow() {
     let Some((cluster, a, _)) = two_hosts().await else {
         return;

@@ -72,7 +72,7 @@ async fn without_a_majority_every_sync_waits_and_nothing_is_lost() {
     phase("with a timeout: EIO");
     let mut run = a
         .hold(
-            "--lease 2s --sync-timeout 200ms --sync-writes '*-wal'",
+            "--lease 10m --sync-timeout 200ms --sync-writes '*-wal'",
             "",
             &format!("{CALLS} outage; echo kept > plain || echo refused"),
         )
@@ -85,11 +85,12 @@ async fn without_a_majority_every_sync_waits_and_nothing_is_lost() {
     a.sh("! grep in-use /srv/shop/.dos/store/.dos-worker").await;
     cluster.start_all();
     cluster.ready().await;
+    site::free_lease(&cluster).await;
 
-    phase("without: the program outlives its lease, and a process that waits can be killed");
+    phase("without: a process that waits can be killed");
     let mut run = a
         .hold(
-            "--lease 2s",
+            "--lease 10m",
             "test -d below",
             "echo late > f; timeout 1 sync f || echo killed; sync f; echo synced",
         )

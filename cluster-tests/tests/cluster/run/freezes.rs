@@ -1,9 +1,14 @@
 //! A program counts as frozen or gone when that is proven, and a freeze harms nothing else.
 
+use std::os::unix::process::ExitStatusExt;
+
 use dos_cluster_tests::ports::free_address;
 use rustix::process::Signal;
 
-use super::{outages::FROZEN, site::two_hosts};
+use super::{
+    outages::FROZEN,
+    site::{Running, two_hosts},
+};
 
 const FREEZES: &str = "python3 $PROGRAMS/freezes.py";
 
@@ -101,6 +106,44 @@ async fn a_slow_client_gets_the_end_of_an_answer_that_was_finished_before_the_fr
     cluster.nodes[0].resume();
     client.exits_with(0, "").await;
     drop(run);
+    cluster.finish().await;
+}
+
+/// A pod is a cgroup here, below the one of this test.
+#[tokio::test]
+async fn the_pods_that_have_the_mount_are_frozen_and_killed_with_the_program() {
+    let Some((cluster, a, _)) = two_hosts().await else {
+        return;
+    };
+    let run = a.hold("--lease 2s --pods-dir /srv/pods", "", "").await;
+    let (uid, cgroup) = (format!("{}-a", run.pid()), format!("pod{}_a", run.pid()));
+    a.sh(&format!(
+        "cd /srv; mkdir -p cgroup pods/{uid}/volumes/data; mount --bind shop pods/{uid}/volumes/data
+        unshare -C mount -t cgroup2 none cgroup; mkdir cgroup/{cgroup}"
+    ))
+    .await;
+    let enter = format!("sh -c 'echo $$ >/srv/cgroup/{cgroup}/cgroup.procs; exec cat'");
+    let is_in = async |state: &str, process: &Running| {
+        let status = format!("/proc/{}/status", process.pid());
+        let wait = format!("until grep -q 'State:.{state}' {status}; do sleep 0.05; done");
+        a.sh(&wait).await;
+    };
+    let (first, mut stranger) = (a.start(&enter), a.start("cat"));
+    cluster.nodes[0].pause();
+    is_in("T", &first).await;
+    let second = a.start(&enter);
+    is_in("T", &second).await;
+    is_in("S", &stranger).await;
+    cluster.nodes[0].resume();
+    is_in("S", &first).await;
+    is_in("S", &second).await;
+
+    drop(run);
+    for mut process in [first, second] {
+        assert_eq!(process.exits().await.signal(), Some(Signal::KILL.as_raw()));
+    }
+    stranger.assert_alive();
+    a.sh(&format!("rmdir /srv/cgroup/{cgroup}")).await;
     cluster.finish().await;
 }
 

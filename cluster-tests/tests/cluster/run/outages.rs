@@ -101,6 +101,53 @@ async fn no_thread_of_a_holder_that_is_cut_off_runs_beside_its_successor() {
 }
 
 #[tokio::test]
+async fn without_standby_a_holder_that_is_cut_off_stops_before_its_successor_starts() {
+    let Some((cluster, [a, b, _])) = three_hosts().await else {
+        return;
+    };
+    let mut holder = a.start(&format!("$RUN --lease 2s -- {TICKS}"));
+    let child = pid_of(&mut holder, "child").await;
+    a.plug(false);
+    let mut successor = b.start(&format!("$RUN -- {TICKS}"));
+    successor.says("child ").await;
+    until(&b, "test $(grep -c host2 ticks) -gt 100").await;
+    a.plug(true);
+    holder.exits_with(4, "taken over by host2").await;
+    assert_eq!(
+        a.sh(&format!("test ! -e /proc/{child}; uniq ticks")).await,
+        "host1\nhost2\n"
+    );
+    drop(successor);
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn without_standby_a_program_waits_for_the_cluster_unless_it_has_a_limit() {
+    let Some((cluster, a, _)) = two_hosts().await else {
+        return;
+    };
+    let start = |name: &str, flags: &str| {
+        a.start(&format!(
+            "$BIN run shop/{name} --dir /srv/{name} --lease 2s {flags} -- sh -c 'echo child $$; exec cat'"
+        ))
+    };
+    let mut patient = start("patient", "");
+    let mut impatient = start("impatient", "--sync-timeout 1s");
+    let child = pid_of(&mut patient, "child").await;
+    impatient.says("child ").await;
+    cluster.nodes[0].pause();
+    let is_frozen = format!("grep -q 'State:.T' /proc/{child}/status");
+    until(&a, &is_frozen).await;
+    a.sh(&format!("kill -CONT {child}")).await;
+    until(&a, &is_frozen).await;
+    impatient.exits_with(4, "its lease ran out").await;
+    cluster.nodes[0].resume();
+    patient.go_on();
+    patient.exits_with(0, FROZEN).await;
+    cluster.finish().await;
+}
+
+#[tokio::test]
 async fn a_frozen_program_is_killed_when_waiting_is_unsafe_or_of_no_use() {
     let Some((cluster, a, _)) = two_hosts().await else {
         return;
@@ -234,7 +281,7 @@ async fn a_look_at_a_file_whose_change_waits_leaves_no_wrong_length_or_links() {
         return;
     };
     a.sh(&format!(
-        "$RUN --sync-timeout 4s --sync-writes log -- sh -c 'cd /srv/shop; python3 $PROGRAMS/onlooker.py {}'",
+        "$RUN --lease 10m --sync-timeout 4s --sync-writes log -- sh -c 'cd /srv/shop; python3 $PROGRAMS/onlooker.py {}'",
         cluster.nodes[0].pid()
     )).await;
     assert_eq!(

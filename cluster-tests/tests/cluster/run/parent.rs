@@ -148,7 +148,11 @@ async fn the_cause_of_an_eio_is_logged_once() {
     };
     let syncs = "for _ in 1 2 3; do echo more >> f; sync f 2>/dev/null && exit 9; done; setsid -f sleep 100";
     let mut holder = a
-        .hold("--sync-timeout 200ms --log-format json", "", syncs)
+        .hold(
+            "--lease 10m --sync-timeout 200ms --log-format json",
+            "",
+            syncs,
+        )
         .await;
     cluster.kill9_all();
     holder.go_on();

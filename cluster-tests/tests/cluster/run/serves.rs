@@ -111,12 +111,6 @@ async fn until_the_kill_command_has_succeeded_nobody_starts_the_program() {
     let Some((cluster, a, b)) = two_hosts().await else {
         return;
     };
-    a.fails(
-        "$RUN -- sh -c ': docker run shop'",
-        0,
-        &["add --kill-command"],
-    )
-    .await;
     let flags = "--standby --lease 2s --kill-timeout 1s --kill-command 'echo >> /srv/tries; test -e /srv/engine'";
     let mut holder = a.hold(flags, "", "").await;
     let mut standby = b.stand_by("").await;

@@ -365,6 +365,18 @@ pub(crate) async fn shown(cluster: &TestCluster) -> serde_json::Value {
     shown.await.done().json()
 }
 
+/// Spares the next `run` the wait for the long lease of one that is gone.
+pub(crate) async fn free_lease(cluster: &TestCluster) {
+    let (client, worker) = (cluster.client(), "shop/db".parse().unwrap());
+    eventually("the lease is freed", WITHIN, async || {
+        let listed = client.list_workers(None, Floor::Linearizable).await;
+        let revision = listed.unwrap().workers[0].lease.as_ref().unwrap().revision;
+        let freed = client.free_lease(&worker, revision, "the test").await;
+        check(freed.unwrap(), String::new)
+    })
+    .await;
+}
+
 /// Waits until `worker show` says something.
 pub(crate) async fn shows(
     cluster: &TestCluster,

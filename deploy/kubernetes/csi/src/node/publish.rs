@@ -189,7 +189,7 @@ impl Node {
             self.await_lease(&volume.worker).await?;
             let copy = self.copy(&volume.worker);
             copy.create(volume.bytes).map_err(local)?;
-            let run = Run::start(&self.cluster, &self.options.name, volume, &copy);
+            let run = Run::start(&self.cluster, &self.options, volume, &copy);
             **slot = Some(run.map_err(|error| {
                 Status::internal(format!("cannot start `dos-cluster run`: {error}"))
             })?);

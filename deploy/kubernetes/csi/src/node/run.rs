@@ -1,4 +1,5 @@
-//! One `dos-cluster run`. Its program only says that the files are mounted, and waits for the end of its input.
+//! One `dos-cluster run`. Its program only says that the files are mounted, and waits for the end of its input. Its guard freezes
+//! the pods while the lease is expired, and kills their processes when the mount ends.
 
 use std::{collections::VecDeque, io, process::Stdio};
 
@@ -10,7 +11,7 @@ use tokio::{
     sync::watch,
 };
 
-use super::copies::LocalCopy;
+use super::{Options, copies::LocalCopy};
 use crate::volume::Volume;
 
 /// How many of the last lines of `run` explain its exit.
@@ -38,7 +39,7 @@ pub(super) struct Run {
 impl Run {
     pub(super) fn start(
         cluster: &Client,
-        node: &str,
+        options: &Options,
         volume: &Volume,
         copy: &LocalCopy,
     ) -> io::Result<Self> {
@@ -52,7 +53,7 @@ impl Run {
             .args([
                 format!("--job={}", worker.job),
                 format!("--worker={}", worker.worker),
-                format!("--host-name={node}"),
+                format!("--host-name={}", options.name),
             ])
             .args(
                 volume
@@ -60,6 +61,8 @@ impl Run {
                     .lease
                     .map(|it| format!("--lease={}ms", it.as_millis())),
             )
+            .arg("--pods-dir")
+            .arg(options.kubelet_dir.join("pods"))
             .arg("--dir")
             .arg(copy.files())
             .arg("--max-size-file")
