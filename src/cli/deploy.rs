@@ -189,7 +189,7 @@ impl Deploy {
     fn release(&self, user: String) -> Result<Release, Failure> {
         let line = self
             .flags
-            .line(self.targets.ssh.len(), self.copy.is_some())?;
+            .line(self.targets.ssh.len(), self.copy.as_deref())?;
         let env_file = self.flags.env_file().map(PathBuf::as_path);
         Ok(Release {
             line,

@@ -1,6 +1,10 @@
 //! The flags of `run` as `deploy` takes them: checked here, and passed on as they were written.
 
-use std::{ffi::OsString, net::SocketAddr, path::PathBuf};
+use std::{
+    ffi::OsString,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+};
 
 use clap::{
     Arg, ArgMatches, Args, Command, FromArgMatches, builder::Resettable::Reset, parser::ValueSource,
@@ -123,20 +127,22 @@ impl RunFlags {
                 )));
             }
         }
-        let has_kill_command = run.kill.kill_command.is_some();
-        if let Some(why) = engine::objection(&run.command, has_kill_command, &|_| Vec::new()) {
-            return Err(Failure::usage(why));
-        }
         run.clients.check_ports()
     }
 
-    pub(in crate::cli) fn line(&self, hosts: usize, has_copy: bool) -> Result<RunCommand, Failure> {
+    pub(in crate::cli) fn line(
+        &self,
+        hosts: usize,
+        copy: Option<&Path>,
+    ) -> Result<RunCommand, Failure> {
         let run: Run = self.parsed()?;
         self.check(&run, hosts)?;
+        check_engine(&run, copy)?;
         let dir: PathBuf = run.dir.components().collect();
         let workdir = run.workdir.clone().unwrap_or(dir.clone());
         let Some(dir) = dir.to_str().filter(|_| {
-            dir.is_absolute() && (workdir.is_absolute() || has_copy && workdir.starts_with(APP))
+            dir.is_absolute()
+                && (workdir.is_absolute() || copy.is_some() && workdir.starts_with(APP))
         }) else {
             return Err(Failure::usage(
                 "--dir and --workdir must be absolute paths on the hosts",
@@ -219,4 +225,16 @@ impl RunFlags {
         }
         flags
     }
+}
+
+/// Reads the scripts in the `copy` of the application. Each host's `run` reads the others.
+fn check_engine(run: &Run, copy: Option<&Path>) -> Result<(), Failure> {
+    let workdir = run.workdir.clone().unwrap_or_default();
+    let locate = |name: &str| {
+        let paths = [PathBuf::from(name), workdir.join(name)];
+        let copied = |it: &PathBuf| Some(copy?.join(it.strip_prefix(APP).ok()?));
+        paths.iter().filter_map(copied).collect()
+    };
+    let objection = engine::objection(&run.command, run.kill.kill_command.is_some(), &locate);
+    objection.map_or(Ok(()), |why| Err(Failure::usage(why)))
 }

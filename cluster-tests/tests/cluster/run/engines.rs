@@ -60,6 +60,7 @@ async fn a_program_that_could_run_twice_or_write_outside_the_mount_is_refused() 
         ("$RUN --standby -- /srv/app/docker run shop", 4),
         ("$RUN -- env A=1 sh -c 'cd /; /srv/app/start'", 4),
         (&format!("{deploy} -- sudo docker compose up"), 2),
+        (&format!("{deploy} --copy /srv/app -- {{app}}/start"), 2),
     ] {
         a.fails(line, code, &["add --kill-command"]).await;
     }
