@@ -195,6 +195,7 @@ impl Supervisor<'_> {
             let tenure = held.tenure.clone();
             held.release().await;
             self.mounted = None;
+            let goes_on = run.standby || run.is_service && matches!(ended, Err(Ended::Expired));
             let error = match ended {
                 Ok((code, volume)) => {
                     let _following = self.ports.follow(host);
@@ -205,7 +206,7 @@ impl Supervisor<'_> {
                 Err(ended) => self.explain(ended, &tenure).await?,
             };
             match error {
-                Some(error) if !run.standby || self.is_stopping => self.outwait(error).await?,
+                Some(error) if !goes_on || self.is_stopping => self.outwait(error).await?,
                 Some(error) => host.note(format!("{error}; standing by")),
                 None if tenure.answer().stopped => {}
                 None => host.note("the lease was handed over; standing by".into()),
