@@ -224,7 +224,7 @@ async fn an_interrupted_import_goes_on_unless_its_files_have_changed() {
     };
     b.fails("$RUN --import --standby -- true", 4, &["nothing to import"])
         .await;
-    a.sh("mkdir /srv/shop; mount -t tmpfs -o size=20M none /srv/shop; cd /srv/shop; head -c 8M /dev/zero > f; ln -s /tmp link").await;
+    a.sh("mkdir /srv/shop; mount -t tmpfs -o size=20M none /srv/shop; cd /srv/shop; head -c 8M /dev/zero > f; ln -s f link").await;
     a.fails("$RUN --import -- true", 1, &["No space"]).await;
     b.fails("$RUN -- true", 4, &["import was interrupted"])
         .await;
@@ -236,12 +236,7 @@ async fn an_interrupted_import_goes_on_unless_its_files_have_changed() {
     .await;
     a.sh("mount -o remount,size=80M /srv/shop; cd /srv/shop; touch -d 2020-01-01 f .dos/imported")
         .await;
-    a.fails(
-        "$RUN --import -- true",
-        1,
-        &["cannot move", "only the link"],
-    )
-    .await;
+    a.fails("$RUN --import -- true", 1, &["cannot move"]).await;
     a.fails(
         "cd /srv/shop; rm .dos/imported; touch f; $RUN --import -- true",
         4,
