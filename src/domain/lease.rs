@@ -21,7 +21,7 @@ pub(crate) struct Runner {
     pub(crate) host: String,
     /// How long a renewal counts.
     pub(crate) lease_ms: u64,
-    /// Whether its program is ended when the lease runs out.
+    /// Whether it has `--standby`.
     pub(crate) guarded: bool,
     /// Of a standby: whether its copy follows the journal's end.
     pub(crate) caught_up: bool,
@@ -31,6 +31,9 @@ pub(crate) struct Runner {
     pub(crate) until_ms: u64,
     /// Whether its own takeovers carry a [`Consent`](super::Consent). Those of 0.6.0 do not.
     pub(crate) sends_consent: bool,
+    /// Whether its program is frozen or killed when the lease runs out. Release 0.6.0 does not say, and a lease records it only from
+    /// [`ClusterVersion::CONSENT`](super::ClusterVersion::CONSENT) on.
+    pub(crate) halts: Option<bool>,
 }
 
 /// A worker has one from its first `run` on.
@@ -176,6 +179,14 @@ impl pb::Lease {
     }
 }
 
+#[cfg(feature = "cli")]
+impl pb::Runner {
+    /// Whether its program is known to keep running after the lease has run out.
+    pub(crate) fn outlives_lease(&self) -> bool {
+        self.halts == Some(false)
+    }
+}
+
 impl pb::CopyPosition {
     pub(crate) fn is_newer_than(self, other: Self) -> bool {
         (self.epoch, self.end, self.is_complete) > (other.epoch, other.end, other.is_complete)
@@ -254,7 +265,7 @@ impl State {
     }
 }
 
-message! { Runner = pb::Runner { id, host, lease_ms, guarded, caught_up, seen_unix_ms, until_ms, sends_consent } }
+message! { Runner = pb::Runner { id, host, lease_ms, guarded, caught_up, seen_unix_ms, until_ms, sends_consent, halts } }
 message! { Lease = pb::Lease { holder, revision, standbys, copies, control, repairs, deploys, old_hosts, usage } }
 
 impl Field<pb::Runner> for Runner {

@@ -109,6 +109,8 @@ pub(crate) struct Run {
     pub(crate) freeze_for: Option<Duration>,
     /// Whether the program is meant to keep running, so that it may be started again.
     pub(crate) is_service: bool,
+    /// Whether the driver for Kubernetes has started this process.
+    pub(crate) is_for_pods: bool,
     pub(crate) sync_timeout: Option<Duration>,
     /// Whether only the gate waits for the cluster, and no `fsync`.
     pub(crate) syncs_at_gate: bool,

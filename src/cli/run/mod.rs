@@ -204,6 +204,14 @@ fn reporter(context: &Context, worker: WorkerRef) -> impl Fn(Event) + use<> {
     }
 }
 
+fn runtime(threads: usize) -> anyhow::Result<tokio::runtime::Runtime> {
+    tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(threads)
+        .enable_all()
+        .build()
+        .context("cannot start the async runtime")
+}
+
 fn lease(text: &str) -> Result<Duration, String> {
     let lease = arguments::positive_duration(text)?;
     let is_allowed = (Duration::from_secs(2)..=Duration::from_hours(1)).contains(&lease);
@@ -315,15 +323,7 @@ impl Run {
         log::start(&self.log)?;
         let guard_flags = self.guard_flags(context);
         let variables = self.variables(context)?;
-        let start = |threads| {
-            let mut runtime = tokio::runtime::Builder::new_multi_thread();
-            runtime
-                .worker_threads(threads)
-                .enable_all()
-                .build()
-                .context("cannot start the async runtime")
-        };
-        let (runtime, renewals) = (start(threads_of_node().min(2))?, start(1)?);
+        let (runtime, renewals) = (runtime(threads_of_node().min(2))?, runtime(1)?);
         let worker = self.named.worker();
         let fold = self.fold_from.map(|bytes_min| FoldOptions {
             times: 1,
@@ -362,6 +362,7 @@ impl Run {
                 lease: self.lease,
                 freeze_for,
                 is_service,
+                is_for_pods: self.pods_dir.is_some(),
                 sync_timeout: self.sync_timeout,
                 syncs_at_gate: self.clients.fsync == clients::Fsync::AtGate,
                 sync_writes: self.sync_writes,

@@ -230,27 +230,27 @@ impl Control {
                     "somebody has started it again in the meantime",
                 ));
             }
-            let Some(pb::Runner {
-                host,
-                lease_ms,
-                guarded,
-                ..
-            }) = &lease.holder
-            else {
+            let Some(holder) = &lease.holder else {
                 return Ok(());
             };
+            let host = &holder.host;
             silence.hear(lease.revision);
-            if silence.so_far() >= Silences::lost_after(Duration::from_millis(*lease_ms)) {
-                if client
-                    .free_lease(&self.worker, lease.revision, "dos-cluster worker stop")
-                    .await?
-                    && !guarded
-                {
-                    warn(format!(
-                        "warning: {host} is silent, and its `run` has no --standby. If the host \
-                         has only lost its connection, the program keeps running there until it \
-                         reconnects"
+            if silence.so_far() >= Silences::lost_after(Duration::from_millis(holder.lease_ms)) {
+                let doubt = format!(
+                    "{host} is silent, but its program may still run: before release 0.7.0, `run` \
+                     freezes a program only with --standby"
+                );
+                if holder.outlives_lease() {
+                    return Err(Failure::error(doubt).try_next(
+                        "make sure that the program has stopped; then `dos-cluster worker start`, \
+                         and `dos-cluster run --take-over` on any host",
                     ));
+                }
+                let is_freed = client
+                    .free_lease(&self.worker, lease.revision, "dos-cluster worker stop")
+                    .await?;
+                if is_freed && !holder.halts.unwrap_or(holder.guarded) {
+                    warn(format!("warning: {doubt}"));
                 }
             } else if lease.serves() && doubt_from.take_if(|it| Instant::now() >= *it).is_some() {
                 warn(format!(

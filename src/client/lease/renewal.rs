@@ -179,6 +179,7 @@ impl Claim {
             id: Runner::marked_id(rng::u64()),
             lease_ms: time::millis(Pace::default().lease(lease) + grace),
             sends_consent: true,
+            halts: Some(true),
             ..Runner::default()
         };
         Self {

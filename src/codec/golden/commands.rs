@@ -155,6 +155,7 @@ pub(super) fn commands() -> Vec<(&'static str, Command)> {
                     seen_unix_ms: 6,
                     until_ms: 7,
                     sends_consent: false,
+                    halts: None,
                 },
                 action: pb::change_lease::Action::Acquire(9),
                 epoch: Some(Epoch(2)),

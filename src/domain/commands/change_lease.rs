@@ -95,7 +95,11 @@ impl ChangeLease {
     /// Returns whether the runner holds the lease afterwards.
     fn apply_to(&self, lease: &mut Lease, log_index: u64, version: ClusterVersion) -> bool {
         let is_outdated = lease.is_outdated(&self.runner);
+        // Release 0.6.0 freezes a program only with `--standby`. A lease without a duration has no program.
+        let implied = self.runner.guarded || self.runner.lease_ms == 0;
         let runner = Runner {
+            halts: (version >= ClusterVersion::CONSENT)
+                .then(|| self.runner.halts.unwrap_or(implied)),
             host: bounded(&self.runner.host),
             caught_up: self.runner.caught_up && !is_outdated,
             // Members of 0.6.0 do not store it, and all members must have the same state.
@@ -235,6 +239,28 @@ pub(super) mod tests {
         assert!(holds(bench, 2, seize(1, 30)), "a retry");
         assert!(holds(bench, 3, seize(2, 0)));
         assert!(!holds(bench, 2, seize(1, 30)), "it came late");
+    }
+
+    #[test]
+    fn a_lease_records_whether_its_program_halts_once_all_servers_can_store_that() {
+        for (is_raised, guarded, said, recorded) in [
+            (false, false, Some(true), None),
+            (true, false, Some(true), Some(true)),
+            (true, true, None, Some(true)),
+            (true, false, None, Some(false)),
+        ] {
+            let bench = &mut Bench::default();
+            if is_raised {
+                bench.raise_to_newest();
+            }
+            let mut acquire = change("j/a", 1, Action::Acquire(0), None);
+            if let Command::ChangeLease(ChangeLease { runner, .. }) = &mut acquire {
+                (runner.lease_ms, runner.guarded, runner.halts) = (1, guarded, said);
+            }
+            bench.accept(&acquire);
+            let holder = bench.state.leases[&WorkerId(1)].holder.as_ref();
+            assert_eq!(holder.unwrap().halts, recorded);
+        }
     }
 
     #[test]

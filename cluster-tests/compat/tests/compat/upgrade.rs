@@ -314,6 +314,17 @@ async fn assert_attributes_stay(mut cluster: TestCluster) {
     let read = "$NEW run $DB --dir b -- getfattr --only-values -n user.old b/f
         $OLD run $DB --dir c -- getfattr --only-values -n user.new c/f";
     assert_eq!(sh(&cluster, read).await, "teapot");
+
+    phase("the release does not freeze its program, so a successor needs consent");
+    eventually(RAISED, SETTLE_WITHIN, async || {
+        check(is_raised(&cluster), String::new)
+    })
+    .await;
+    let succeed = "$OLD run $DB --dir c --lease 2s -- sh -c 'touch up; exec sleep 100' >&2 &
+        until [ -e up ]; do sleep 0.05; done; kill -9 $!
+        $NEW run $DB --dir b -- echo started 2>&1 | grep -o 'may still run'
+        $NEW run $DB --dir b --take-over -- echo started";
+    assert_eq!(sh(&cluster, succeed).await, "may still run\nstarted\n");
     cluster.finish().await;
 }
 

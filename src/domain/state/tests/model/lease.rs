@@ -79,12 +79,15 @@ impl World {
             .journals
             .iter()
             .any(|it| it.name.owner == change.worker);
+        let mut change = change.clone();
+        let halts = change.runner.guarded || change.runner.lease_ms == 0;
+        change.runner.halts = (self.version >= ClusterVersion::CONSENT).then_some(halts);
         let worker = self.worker_mut(&change.worker).unwrap();
         if open.is_some() && !has_written {
             worker.lease.get_or_insert_default();
         }
         if let Some(lease) = &mut worker.lease {
-            lease.tell(log_index, change);
+            lease.tell(log_index, &change);
         }
     }
 
