@@ -261,8 +261,14 @@ impl Client {
     /// # Errors
     /// `Rejected` with `UnknownJournal`; or as any call.
     pub async fn delete_journal(&self, journal: &JournalRef) -> Result<(), ClientError> {
+        // The name of this call says what it discards.
+        let consent = pb::Consent {
+            discard: true,
+            ..pb::Consent::default()
+        };
         let request = pb::DeleteJournal {
             journal: Some(wire::journal_to_pb(journal)),
+            consent: Some(consent),
         };
         let plan = self.plan(format!("delete journal {journal}"), false);
         unary!(self, plan, JournalsClient.delete(request))?;

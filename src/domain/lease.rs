@@ -223,7 +223,7 @@ impl State {
                 .is_ok_and(|it| self.leases.contains_key(&it.id))
         };
         match command {
-            Command::DeleteJournal(journal)
+            Command::DeleteJournal(super::DeleteJournal { journal, .. })
             | Command::PruneJournal(super::PruneJournal { journal, .. })
                 if journal.journal.as_str() == VOLUME_JOURNAL && is_of_run(&journal.owner) =>
             {

@@ -130,6 +130,16 @@ async fn a_rotation_with_prune_keeps_the_recovery_line_and_one_with_rm_warns() {
     phase("rm needs consent, and then is not refused");
     let unasked = dos(&cluster, "journal rm job/w2/old").await;
     let _ = unasked.exits_with(4, &["nothing was changed", "--yes"]);
+    let as_of_an_older_client = dos_cluster::pb::DeleteJournal {
+        journal: Some(dos_cluster::codec::wire::journal_to_pb(
+            &"job/w2/old".parse().unwrap(),
+        )),
+        consent: None,
+    };
+    let channel = dos_cluster_tests::raw::channel(cluster.nodes[0].address());
+    let mut journals = dos_cluster::pb::journals_client::JournalsClient::new(channel);
+    let refused = journals.delete(as_of_an_older_client).await.unwrap_err();
+    assert!(refused.message().contains("would lose"), "{refused:?}");
     let said = dos(&cluster, "journal rm job/w2/old --yes")
         .await
         .done()

@@ -65,7 +65,13 @@ pub(super) fn commands() -> Vec<(&'static str, Command)> {
                 at: Offset(6),
             }),
         ),
-        ("delete-journal", Command::DeleteJournal(journal())),
+        (
+            "delete-journal",
+            Command::DeleteJournal(crate::domain::DeleteJournal {
+                journal: journal(),
+                consent: None,
+            }),
+        ),
         ("allocate-node", Command::AllocateNode),
         ("announce-member", Command::AnnounceMember(member())),
         (

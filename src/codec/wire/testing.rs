@@ -242,7 +242,7 @@ pub(in crate::codec) fn command() -> impl Strategy<Value = Command> {
         commit().prop_map(Command::CommitCheckpoint),
         takeover().prop_map(Command::Takeover),
         truncate.prop_map(Command::Truncate),
-        journal().prop_map(Command::DeleteJournal),
+        journal().prop_map(Command::deleting),
         Just(Command::AllocateNode),
         member().prop_map(Command::AnnounceMember),
         set_endpoint().prop_map(Command::SetEndpoint),

@@ -3,13 +3,48 @@
 use super::Outcome;
 use crate::{
     domain::{
-        Checkpoint, JournalId, JournalRef, Offset, Rejected, State, StoreChange, WorkerId,
+        Checkpoint, Consent, JournalId, JournalRef, Offset, Rejected, State, StoreChange, WorkerId,
         wire::{CodecError, journal_from_pb, journal_to_pb},
     },
     pb,
 };
 
+/// Removes a journal, and the checkpoints that cover bytes of it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DeleteJournal {
+    /// The journal.
+    pub journal: JournalRef,
+    /// A confirmed checkpoint goes only with [`Consent::discard`].
+    pub consent: Option<Consent>,
+}
+
 impl State {
+    pub(in crate::domain) fn delete_on_request(
+        &mut self,
+        delete: &DeleteJournal,
+        changes: &mut Vec<StoreChange>,
+    ) -> Result<Outcome, Rejected> {
+        let journal = self.journal(&delete.journal)?;
+        let worker = &self.workers[&journal.owner];
+        if self.needs_consent()
+            && !delete.consent.is_some_and(|it| it.discard)
+            && let Some(line) = self.line_with(worker)
+        {
+            let confirmed = worker.checkpoints.range(..=line);
+            let lost = confirmed.filter(|(_, it)| it.covered(journal.id) > Offset::ZERO);
+            let lost = Vec::from_iter(lost.map(|(id, _)| *id));
+            if let (Some(oldest), Some(newest)) = (lost.first(), lost.last()) {
+                let kept = worker.checkpoints.range(..*oldest).next_back();
+                return Err(Rejected::DiscardsCheckpoints {
+                    job: worker.name.job.clone(),
+                    after: kept.map(|(id, _)| *id),
+                    newest: *newest,
+                });
+            }
+        }
+        self.delete_journal(&delete.journal, changes)
+    }
+
     /// Removes a journal, even if it is being written to, and the checkpoints that cover bytes of it: they could not be restored
     /// any more.
     pub(in crate::domain) fn delete_journal(
@@ -74,18 +109,31 @@ impl State {
     }
 }
 
-impl TryFrom<pb::DeleteJournal> for JournalRef {
+impl TryFrom<pb::DeleteJournal> for DeleteJournal {
     type Error = CodecError;
     fn try_from(delete: pb::DeleteJournal) -> Result<Self, CodecError> {
-        journal_from_pb(delete.journal)
+        Ok(Self {
+            journal: journal_from_pb(delete.journal)?,
+            consent: delete.consent.map(Into::into),
+        })
     }
 }
 
-impl From<JournalRef> for pb::DeleteJournal {
-    fn from(journal: JournalRef) -> Self {
+impl From<DeleteJournal> for pb::DeleteJournal {
+    fn from(delete: DeleteJournal) -> Self {
         Self {
-            journal: Some(journal_to_pb(&journal)),
+            journal: Some(journal_to_pb(&delete.journal)),
+            consent: delete.consent.map(Into::into),
         }
+    }
+}
+
+#[cfg(test)]
+impl super::Command {
+    /// Deletes a journal, with consent.
+    pub(crate) fn deleting(journal: JournalRef) -> Self {
+        let consent = Some(Consent::ALL);
+        Self::DeleteJournal(DeleteJournal { journal, consent })
     }
 }
 
@@ -102,7 +150,7 @@ mod tests {
         bench.append(&y, 0, "0123").unwrap();
         bench.accept(&commit("j/a", 1, 1, &[("x", 0), ("y", 2)]));
         bench.accept(&commit("j/a", 1, 2, &[("x", 3), ("y", 2)]));
-        let delete = Command::DeleteJournal("j/a/x".parse().unwrap());
+        let delete = Command::deleting("j/a/x".parse().unwrap());
         let (answer, changes) = bench.apply(&delete);
         assert_eq!(answer, Ok(Outcome::JournalDeleted));
         let worker = bench.state.worker(&"j/a".parse().unwrap()).unwrap();

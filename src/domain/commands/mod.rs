@@ -56,6 +56,7 @@ pub use change_timeline::ChangeTimeline;
 pub use commit_checkpoint::CommitCheckpoint;
 pub use control_program::ControlProgram;
 pub(crate) use decision::Decision;
+pub use delete_journal::DeleteJournal;
 pub use expire::Expire;
 pub use fence_past::FencePast;
 pub use fold_journal::FoldJournal;
@@ -86,8 +87,7 @@ pub use tend_pieces::TendPieces;
 pub use truncate::Truncate;
 
 use super::{
-    ClusterVersion, FencingToken, JobName, JournalId, JournalRef, Member, Rejected, State,
-    StoreChange,
+    ClusterVersion, FencingToken, JobName, JournalId, Member, Rejected, State, StoreChange,
 };
 use crate::{
     domain::wire::{CodecError, required},
@@ -164,7 +164,7 @@ commands! { |state, log_index, it, changes|
     /// Cuts off the end of a journal.
     Truncate(Truncate) since FIRST => state.truncate(it, changes);
     /// Removes a journal.
-    DeleteJournal(JournalRef) since FIRST => state.delete_journal(it, changes);
+    DeleteJournal(DeleteJournal) since FIRST => state.delete_on_request(it, changes);
     /// Updates the addresses of a member.
     AnnounceMember(Member) since FIRST => state.announce_member(it, changes);
     /// Updates the addresses of a worker.

@@ -223,7 +223,7 @@ mod tests {
         let mut bench = Bench::default();
         bench.open_worker("j/a");
         bench.accept(&open(7));
-        bench.accept(&Command::DeleteJournal("j/a/x".parse().unwrap()));
+        bench.accept(&Command::deleting("j/a/x".parse().unwrap()));
         bench.accept(&open(8));
         bench.accept(&open(8));
         bench.refuse(&open(7));

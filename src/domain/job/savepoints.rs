@@ -326,7 +326,7 @@ impl State {
                 };
                 self.harm_of_rollback(worker, Some(to))
             }
-            Command::DeleteJournal(name) => {
+            Command::DeleteJournal(crate::domain::DeleteJournal { journal: name, .. }) => {
                 let journal = self.journal(name).ok()?;
                 let mut pinned = self.pinned(&self.workers[&journal.owner]);
                 let (lost, _) = pinned.find(|(_, it)| it.covered(journal.id) > Offset::ZERO)?;

@@ -583,7 +583,7 @@ fn every_kept_state_equals_a_plain_replay_and_nothing_else_is_stored() {
             run.store.verify(&dir.path().join(image)).unwrap();
         };
         verify(&run, "kept");
-        run.apply(Command::DeleteJournal(name()));
+        run.apply(Command::deleting(name()));
         assert_eq!(run.state.journals().count(), 0);
         verify(&run, "deleted");
         seen.replace_with(|seen| std::array::from_fn(|at| seen[at] + run.seen[at]));

@@ -407,7 +407,7 @@ fn only_a_job_that_never_had_a_line_is_emptied() {
     assert_eq!(it.bench.tail("j/a/log"), 0);
 
     it.all_make(&["a", "b"], "1:1");
-    it.accept(&Command::DeleteJournal("j/b/log".parse().unwrap()));
+    it.accept(&Command::deleting("j/b/log".parse().unwrap()));
     assert_eq!(it.roll_back(|it| it.allow_empty = true), None);
 }
 
@@ -429,7 +429,7 @@ fn a_savepoint_outlasts_a_rotation_and_a_rollback() {
 
     let journal: crate::domain::JournalRef = "j/a/log".parse().unwrap();
     assert_eq!(
-        it.accept(&Command::DeleteJournal(journal.clone())),
+        it.accept(&Command::deleting(journal.clone())),
         Decision::JobUnchanged.into()
     );
     let prune = Command::PruneJournal(PruneJournal {

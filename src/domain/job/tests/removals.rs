@@ -195,7 +195,7 @@ fn every_loss_of_confirmed_checkpoints_is_recorded() {
     assert_eq!(last(&it), Some((fourth, second)));
 
     let mut it = removed();
-    it.accept(&Command::DeleteJournal("j/b/log".parse().unwrap()));
+    it.accept(&Command::deleting("j/b/log".parse().unwrap()));
     assert_eq!(last(&it), Some((fourth, None)));
     let planned = it
         .bench

@@ -477,7 +477,7 @@ impl Step {
                 at: world.offset(*worker, *journal, *at),
             }),
             Self::Delete(worker, journal) => {
-                Command::DeleteJournal(worker_ref(*worker).journal(journal_name(*journal)))
+                Command::deleting(worker_ref(*worker).journal(journal_name(*journal)))
             }
             Self::Prune(worker, journal, held) => Command::PruneJournal(PruneJournal {
                 journal: worker_ref(*worker).journal(journal_name(*journal)),

@@ -237,7 +237,7 @@ impl Driver {
         let state = &self.model.state;
         let record = state.journal_by_id(journal).unwrap();
         let name = state.journal_ref(record).unwrap();
-        self.apply(&Command::DeleteJournal(name));
+        self.apply(&Command::deleting(name));
     }
 
     pub(super) fn cut(&mut self, journal: JournalId, at: u64) {

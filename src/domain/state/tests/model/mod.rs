@@ -199,7 +199,7 @@ impl World {
                     journal.next_writer(truncate.epoch.0);
                 }
             }
-            Command::DeleteJournal(name) => self.tell_delete(name),
+            Command::DeleteJournal(it) => self.tell_delete(&it.journal),
             Command::AllocateNode => self.nodes_given += 1,
             Command::RaiseVersion(raise) => self.tell_version(raise),
             Command::RemoveWorker(remove) if remove.at_once => self.tell_removal(&remove.worker),

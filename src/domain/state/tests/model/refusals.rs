@@ -46,7 +46,7 @@ impl World {
             }
             Command::Truncate(truncate) => self.check_truncate(truncate),
             Command::FoldJournal(fold) => self.check_fold(fold),
-            Command::DeleteJournal(name) => self.journal(name).map(|_| ()),
+            Command::DeleteJournal(it) => self.journal(&it.journal).map(|_| ()),
             Command::PruneJournal(prune) => {
                 self.worker(&prune.journal.owner)?.fence(prune.epoch)?;
                 self.journal(&prune.journal).map(|_| ())
