@@ -252,6 +252,16 @@ impl S3 {
     }
 }
 
+impl Proxy {
+    fn note(&mut self, line: &str, body: &[u8]) {
+        self.requests.push((line.to_owned(), body.len() as u64));
+        if line.starts_with("PUT") {
+            let head = body[..body.len().min(4096)].to_vec();
+            self.written.push((line.to_owned(), head));
+        }
+    }
+}
+
 /// Handles one request, and closes the connection.
 async fn relay(client: TcpStream, port: u16, proxy: Arc<Mutex<Proxy>>) -> io::Result<()> {
     let (mut client, mut head) = (BufReader::new(client), String::new());
@@ -262,18 +272,7 @@ async fn relay(client: TcpStream, port: u16, proxy: Arc<Mutex<Proxy>>) -> io::Re
         .find_map(|line| line.strip_prefix("content-length: "));
     let mut body = vec![0; length.map_or(0, |length| length.parse().unwrap())];
     client.read_exact(&mut body).await?;
-    proxy
-        .lock()
-        .unwrap()
-        .requests
-        .push((line.to_owned(), body.len() as u64));
-    if line.starts_with("PUT") {
-        proxy
-            .lock()
-            .unwrap()
-            .written
-            .push((line.to_owned(), body[..body.len().min(4096)].to_vec()));
-    }
+    proxy.lock().unwrap().note(line, &body);
     let mut change = Fault::None;
     let cut = loop {
         let fault = (proxy.lock().unwrap().rule)(line);

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use super::{
     Client, ClientError, Consent, Effect,
     call::{NodeCall, Plan, stub},
+    lease::RENEW_EVERY,
     read::Floor,
 };
 use crate::{
@@ -23,6 +24,10 @@ use crate::{
 
 /// How long the node may wait in each of the calls that [`Client::await_line`] makes.
 const AWAIT_SLICE: Duration = Duration::from_secs(5);
+
+/// Bounds of the silence after which a takeover regards a primary as dead. After an outage, a live one needs time to reconnect.
+const SILENCE_MIN: Duration = Duration::from_secs(3);
+const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// Calls a method of a gRPC stub with the message, according to the plan.
 macro_rules! unary {
@@ -150,7 +155,7 @@ impl Client {
 
     /// Takes a worker over like [`Client::takeover`], with a consent, or with the new incarnation's addresses.
     ///
-    /// If the primary of a worker of `run` has just fallen silent, this waits until its lease has run out.
+    /// If a worker of `run` has a primary, this first watches its lease for up to 10 s. A silent primary is fenced without consent.
     ///
     /// # Errors
     /// As [`Client::takeover`].
@@ -160,7 +165,7 @@ impl Client {
         options: TakeoverOptions,
     ) -> Result<TakenOver, ClientError> {
         let what = format!("take over worker {worker}");
-        let takeover = pb::Takeover::from(Takeover {
+        let mut takeover = pb::Takeover::from(Takeover {
             worker: worker.clone(),
             expected_epoch: options.expected_epoch,
             point: options.point,
@@ -169,7 +174,7 @@ impl Client {
             endpoint: options.endpoint,
             consent: Some(options.consent),
         });
-        let mut first_refusal = None;
+        let (mut first_revision, mut silence) = (None, Duration::ZERO);
         loop {
             let plan = self.plan(what.clone(), options.expected_epoch.is_some());
             let request = takeover.clone();
@@ -187,12 +192,18 @@ impl Client {
             };
 
             // A primary that is alive renews its lease, which changes the revision.
-            let lease = Duration::from_millis(*lease_ms);
-            let (first, ends) = *first_refusal.get_or_insert((*revision, time::deadline(lease)));
-            if first != *revision || Instant::now() > ends || error.effect() != Effect::None {
+            if *first_revision.get_or_insert(*revision) != *revision
+                || error.effect() != Effect::None
+            {
                 return Err(error);
             }
-            time::sleep(super::lease::RENEW_EVERY).await;
+            // Only the pauses count as silence, because no primary can renew in an outage.
+            if silence < Duration::from_millis(*lease_ms).clamp(SILENCE_MIN, SILENCE_MAX) {
+                time::sleep(RENEW_EVERY).await;
+                silence += RENEW_EVERY;
+            } else {
+                takeover.consent.get_or_insert_default().fence_primary = true;
+            }
         }
     }
 

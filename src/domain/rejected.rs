@@ -367,12 +367,10 @@ pub enum Rejected {
         /// The recovery line.
         line: CheckpointId,
     },
-    /// The id was that of a checkpoint which a rollback has discarded.
+    /// A rollback has discarded a checkpoint with this id, or has ended its rollback epoch.
     #[error(
-        "worker {worker} cannot use the id {id} again: a rollback has discarded the checkpoints up \
-         to {newest}, and somebody may still wait for one of them. Use a higher id. After a \
-         rollback of the job, begin each id with the rollback epoch that it has printed, as in {}:{}",
-        .newest.rollback_epoch.saturating_add(1), .id.number
+        "worker {worker} cannot use the id {id}: a rollback has discarded the checkpoints up to \
+         {newest}. Make sure that the worker was restored since, and go on with an id such as {next}"
     )]
     CheckpointDiscarded {
         /// The worker.
@@ -381,13 +379,15 @@ pub enum Rejected {
         id: CheckpointId,
         /// The newest discarded id.
         newest: CheckpointId,
+        /// An id that the worker may use.
+        next: CheckpointId,
     },
     /// The worker goes on after the loss of its cluster, and this cluster may lack its last writes.
     #[error(
-        "checkpoint {id} of worker {worker} may have a gap: the cluster was restored or recovered, \
-         and may lack what the worker wrote {}. Roll the job back with `dos-cluster job rollback \
-         {job}{}`, and use the new rollback epoch. If nothing is missing, give --complete to \
-         `dos-cluster checkpoint commit`",
+        "cannot accept checkpoint {id} of worker {worker}: the cluster was restored or recovered, \
+         and may lack what the worker wrote {}, or a checkpoint with this id. Roll the job back with \
+         `dos-cluster job rollback {job}{}`, and use the rollback epoch that it prints. If nothing \
+         is missing, give --complete to `dos-cluster checkpoint commit`",
         .known.map_or("to the lost cluster".into(), |it| format!("after checkpoint {it}")),
         .known.map_or(" --allow-empty", |_| ""),
         job = .worker.job

@@ -184,14 +184,10 @@ impl Coordinator {
         self.workers = present
             .filter_map(|it| Some((it.worker?.worker, Epoch(it.epoch))))
             .collect();
-        // Some applications take the new epoch, and others only count on.
-        if self.dice.percent(50) {
-            let number = done.checkpoint.map_or(0, |it| it.number);
-            self.next = CheckpointId {
-                rollback_epoch: done.rollback_epoch,
-                number,
-            };
-        }
+        self.next = CheckpointId {
+            rollback_epoch: done.rollback_epoch,
+            number: done.checkpoint.map_or(0, |it| it.number),
+        };
         self.recorder.report.borrow_mut().rollbacks += 1;
         Ok(())
     }

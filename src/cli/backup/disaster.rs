@@ -99,6 +99,25 @@ struct Disaster<'a> {
     left_out: Vec<WorkerRow>,
 }
 
+/// Each job's manifests and workers of `run`, by the job's name.
+fn by_job(
+    jobs: Vec<ArchivedJob>,
+    workers: Vec<Search>,
+) -> BTreeMap<String, (Option<ArchivedJob>, Vec<Search>)> {
+    let mut found = BTreeMap::<_, (_, Vec<_>)>::new();
+    for search in workers {
+        let name = search
+            .job()
+            .map_or_else(|| search.name(), ToString::to_string);
+        found.entry(name).or_default().1.push(search.with_headers());
+    }
+    for job in jobs {
+        let name = job.job().map_or_else(|| job.name(), ToString::to_string);
+        found.entry(name).or_default().0 = Some(job);
+    }
+    found
+}
+
 impl Commands<'_> {
     pub(super) async fn restore_cluster(
         &self,
@@ -109,17 +128,7 @@ impl Commands<'_> {
         let is_earlier = !matches!(goal, Goal::Latest);
         let (survey, from) = self.survey().await?;
         let newest_era = survey.newest_era;
-        let mut found = BTreeMap::<_, (Option<ArchivedJob>, Vec<Search>)>::new();
-        for search in survey.workers {
-            let name = search
-                .job()
-                .map_or_else(|| search.name(), ToString::to_string);
-            found.entry(name).or_default().1.push(search.with_headers());
-        }
-        for job in survey.jobs {
-            let name = job.job().map_or_else(|| job.name(), ToString::to_string);
-            found.entry(name).or_default().0 = Some(job);
-        }
+        let found = by_job(survey.jobs, survey.workers);
 
         let mut disaster = Disaster {
             commands: self,
@@ -290,9 +299,11 @@ impl Disaster<'_> {
         }
 
         let cuts = Cuts::of(job.archived.as_ref());
-        if matches!(self.goal, Goal::Latest) {
-            self.report_unarchived(&cuts, &searches);
-        }
+        let then = job
+            .found
+            .as_ref()
+            .filter(|_| matches!(self.goal, Goal::Time(_)));
+        self.report_unarchived(cuts.workers(then.map(|it| &it.state)), &searches);
         searches = self.without_removed(searches).await?;
         job.when = match &self.goal {
             Goal::Time(at) if searches.len() > 1 => Some(When::At(second_before(*at))),
@@ -314,10 +325,12 @@ impl Disaster<'_> {
     }
 
     /// Leaves out the job's workers of which only its manifest knows.
-    fn report_unarchived(&mut self, cuts: &Cuts<'_>, searches: &[Search]) {
-        let unarchived = cuts
-            .workers()
-            .filter(|name| searches.iter().all(|it| it.name() != *name));
+    fn report_unarchived<'w>(
+        &mut self,
+        listed: impl Iterator<Item = &'w str>,
+        searches: &[Search],
+    ) {
+        let unarchived = listed.filter(|name| searches.iter().all(|it| it.name() != *name));
         self.left_out.extend(unarchived.map(|name| WorkerRow {
             worker: name.into(),
             problem: Some("its job had this worker, but the archive has no state of it".into()),

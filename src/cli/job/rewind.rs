@@ -187,10 +187,9 @@ impl Attempt<'_> {
             }
         };
 
-        let workers = self.workers.iter().map(ToString::to_string).collect();
         let rewound = Rewound {
             job: job.to_string(),
-            workers,
+            workers: self.workers.iter().map(ToString::to_string).collect(),
             undo,
         };
         self.context.output.show(&rewound, |it| {

@@ -471,6 +471,7 @@ fn rejected_by_job() -> impl Strategy<Value = Rejected> {
                 worker: worker(),
                 id,
                 newest: other,
+                next: id,
             },
             Rejected::MayLackWrites {
                 worker: worker(),

@@ -77,10 +77,13 @@ impl State {
             at_unix_ms: commit.at_unix_ms,
             found: false,
         };
+        let owner = worker.id;
         if self.needs_consent() {
             self.check_same_run(worker, &checkpoint, commit.is_complete)?;
+            if commit.is_complete {
+                self.forget_survivor(owner, changes);
+            }
         }
-        let owner = worker.id;
         self.rejoin(owner, changes);
         self.note_writing(owner, changes);
         self.add_checkpoint(owner, checkpoint, changes);
@@ -97,12 +100,11 @@ impl State {
         self.check_return(worker)?;
         self.check_not_spent(worker, checkpoint.id)?;
         self.check_not_before_line(worker, checkpoint.id)?;
-
-        // The writer of an ops journal sends its files again if the cluster lacks some of their records.
         let mut covered = checkpoint.offsets.keys();
-        match !is_complete && covered.any(|it| self.journals[it].kind == JournalKind::Raw) {
-            true => self.check_no_gap(worker, checkpoint.id),
-            false => Ok(()),
+        let covers_raw = covered.any(|it| self.journals[it].kind == JournalKind::Raw);
+        match is_complete {
+            true => Ok(()),
+            false => self.check_no_gap(worker, (checkpoint.id, covers_raw)),
         }
     }
 }

@@ -88,7 +88,6 @@ impl State {
 
         self.return_job_of(id, changes);
         if let Some(point) = &point {
-            self.spend_ids(&takeover.worker.job, (vec![id], Some(point.id)), changes);
             self.roll_back(id, point, changes);
             if !is_rolled_back {
                 self.note_lone_rollback(id, (point.id, newest), log_index, changes);

@@ -18,7 +18,7 @@ pub struct Consent {
     pub discard: bool,
     /// Go back to a checkpoint without some of the workers that it consists of.
     pub alone: bool,
-    /// Fence a primary of `run` that is alive, which kills its program.
+    /// Fence the primary of a worker of `run`. If that is alive, its program is killed.
     pub fence_primary: bool,
 }
 
@@ -75,14 +75,15 @@ impl State {
 
     fn check_primary(&self, worker: &Worker, takeover: &Takeover) -> Result<(), Rejected> {
         let lease = self.leases.get(&worker.id);
-        let renewed = lease.filter(|it| it.is_renewed(takeover.at_unix_ms));
-        let Some((lease, holder)) = renewed.and_then(|it| Some((it, it.holder.as_ref()?))) else {
+        let Some((lease, holder)) = lease.and_then(|it| Some((it, it.holder.as_ref()?))) else {
             return Ok(());
         };
-        // A primary of 0.6.0 takes its own worker over with a request that has no consent.
-        let is_allowed = takeover
-            .consent
-            .map_or(!holder.sends_consent, |it| it.fence_primary);
+        let is_allowed = match takeover.consent {
+            // After an outage even a live primary is overdue, so the client watches the lease.
+            Some(consent) => consent.fence_primary || holder.lease_ms == 0,
+            // Clients of 0.6.0 do not watch it, and its primaries send no consent for themselves.
+            None => !holder.sends_consent || !lease.is_renewed(takeover.at_unix_ms),
+        };
         match is_allowed {
             true => Ok(()),
             false => Err(Rejected::ProgramRuns {

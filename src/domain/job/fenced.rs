@@ -76,7 +76,8 @@ impl State {
         self.change_recovery(job, changes, |it| it.fenced = fenced);
     }
 
-    /// Notes that a worker was restored for the last rollback. That restore may be repeated.
+    /// Notes that a worker was restored for the last rollback. That restore may be repeated
+    /// until a worker of the job writes.
     pub(in crate::domain) fn note_joined(&mut self, id: WorkerId, changes: &mut Vec<StoreChange>) {
         let (name, epoch) = (self.workers[&id].name.clone(), self.workers[&id].epoch);
         self.change_recovery(&name.job, changes, |recovery| {
@@ -98,6 +99,14 @@ impl State {
         }
     }
 
+    /// Whether one of these workers has written since the rollback, in a job of dependent workers.
+    fn has_resumed_worker(&self, job: &JobName, workers: &[WorkerId]) -> bool {
+        let mut workers = workers.iter().filter_map(|it| self.workers.get(it));
+        self.needs_consent()
+            && !self.recovery(job).is_independent
+            && workers.any(|it| self.fenced_by_rollback(it).is_none())
+    }
+
     /// Refuses the restore of a worker for a rollback, if that rollback is over for the worker.
     pub(crate) fn check_join(&self, worker: &Worker, rollback_epoch: u64) -> Result<(), Refusal> {
         let (name, job) = (&worker.name, &worker.name.job);
@@ -113,13 +122,21 @@ impl State {
             Some(last) => {
                 // A rollback by release 0.5.0 has recorded only who is waiting.
                 let is_waiting = has(&last.waiting, worker.id) && worker.is_in_roster();
-                if is_waiting || self.fenced_by_rollback(worker).is_some() {
+                if is_waiting {
+                    return Ok(());
+                } else if self.fenced_by_rollback(worker).is_none() {
+                    format!(
+                        "rollback {rollback_epoch} is over for worker {name}, which has since \
+                         resumed or been fenced"
+                    )
+                } else if self.has_resumed_worker(job, &last.workers) {
+                    format!(
+                        "rollback {rollback_epoch} is over for worker {name}: it was already \
+                         restored, and the workers that have resumed may have its results"
+                    )
+                } else {
                     return Ok(());
                 }
-                format!(
-                    "rollback {rollback_epoch} is over for worker {name}, which has since resumed \
-                     or been fenced"
-                )
             }
         };
         Err(Refusal::Other(format!(

@@ -358,10 +358,14 @@ impl State {
                 && (it.is_in_roster() || newest(it) > plan.checkpoint)
         });
         let others: Vec<_> = others.map(|it| it.id).collect();
-        let concerned = sorted(plan.workers.iter().chain(&others).copied());
-        self.spend_ids(job, (concerned, plan.checkpoint), changes);
         for id in &others {
-            let last = plan.checkpoint.max(self.removed_line_of(&self.workers[id]));
+            let worker = &self.workers[id];
+            // The ids of a job that is replaced must not pass for those of the one that returns.
+            let kept = match removal.as_ref().is_some_and(|it| !it.has_member(*id)) {
+                true if self.needs_consent() => self.pinned(worker).map(|it| it.1.id).max(),
+                _ => plan.checkpoint,
+            };
+            let last = kept.max(self.removed_line_of(worker));
             self.drop_checkpoints_after(*id, last, changes);
         }
         for id in &plan.workers {

@@ -213,12 +213,8 @@ impl State {
     /// Whether a worker's checkpoint completes an older one than the line. A new worker that does
     /// so has been part of the job all along, and has only registered late. A returning one has not.
     ///
-    /// From version 18 on, only Wallaroo's workers can do that. Their checkpoints are found in their
-    /// journals, and cannot be refused.
+    /// From version 18 on, only independent workers and Wallaroo's can make such a checkpoint.
     fn moves_line_back(&self, worker: &Worker, id: CheckpointId) -> bool {
-        if self.needs_consent() && !worker.checkpoints[&id].found {
-            return false;
-        }
         let job = &worker.name.job;
         let Some(line) = self.recovery(job).rosters.last().filter(|it| id < it.last) else {
             return false;

@@ -3,7 +3,7 @@
 //! A publisher that was told such an id may wait for it at any later time. If the id came back, the
 //! wait would confirm work that the rollback has discarded.
 
-use super::{Recovery, has, sorted};
+use super::{Recovery, discards::following, has, sorted};
 use crate::{
     domain::{
         CheckpointId, JobName, Rejected, State, StoreChange, Worker, WorkerId, wire::message,
@@ -32,36 +32,30 @@ impl Recovery {
 }
 
 impl State {
-    /// Records the ids that some workers are about to lose by going back to checkpoint `to`.
-    /// Wallaroo's workers choose their ids themselves, and do use them again.
-    pub(in crate::domain) fn spend_ids(
-        &mut self,
-        job: &JobName,
-        (mut workers, to): (Vec<WorkerId>, Option<CheckpointId>),
-        changes: &mut Vec<StoreChange>,
-    ) {
-        let made = workers
-            .iter()
-            .filter_map(|it| self.workers[it].newest_checkpoint());
-        let newest = made.filter(|it| !it.found).map(|it| it.id).max();
-        let Some(up_to) = newest.filter(|_| newest > to && self.needs_consent()) else {
+    /// Records the ids of a worker that is about to lose its newest checkpoint. Wallaroo's workers
+    /// choose their ids themselves, and do use them again.
+    pub(in crate::domain) fn spend_ids(&mut self, id: WorkerId, changes: &mut Vec<StoreChange>) {
+        let worker = &self.workers[&id];
+        let job = &worker.name.job.clone();
+        let recovery = self.recovery(job);
+        let newest = worker.newest_checkpoint().filter(|it| !it.found);
+        let newest = newest.map(|it| it.id).filter(|_| self.needs_consent());
+        let Some(up_to) = newest.filter(|_| newest > recovery.spent_up_to(id)) else {
             return;
         };
 
-        // An independent worker that goes back alone does not hold the slower ones up.
-        let recovery = self.recovery(job);
-        if workers.len() > 1 || !recovery.is_independent {
-            workers.clear();
-        }
+        // An independent worker does not hold the slower ones up, nor does a removed one a new job.
+        let workers = match recovery.is_independent || !worker.is_in_roster() {
+            true => vec![id],
+            false => Vec::new(),
+        };
         let mut spent = recovery.spent.clone();
         spent.retain(|it| {
             let is_replaced = it.up_to <= up_to && (workers.is_empty() || it.workers == workers);
             let is_gone = |id| !self.workers.contains_key(id);
             !is_replaced && (it.workers.is_empty() || !it.workers.iter().all(is_gone))
         });
-        if spent.iter().all(|it| it.workers != workers) {
-            spent.push(SpentIds { up_to, workers });
-        }
+        spent.push(SpentIds { up_to, workers });
         self.change_recovery(job, changes, |it| it.spent = spent);
     }
 
@@ -74,20 +68,34 @@ impl State {
         }
     }
 
-    /// Refuses a new checkpoint that has the id of a discarded one.
+    /// Refuses a new checkpoint that has the id of a discarded one. After a rollback of the job, a
+    /// higher number is not enough: the worker may have missed the rollback, and left a gap.
     pub(in crate::domain) fn check_not_spent(
         &self,
         worker: &Worker,
         id: CheckpointId,
     ) -> Result<(), Rejected> {
-        match self.recovery(&worker.name.job).spent_up_to(worker.id) {
-            Some(newest) if id <= newest => Err(Rejected::CheckpointDiscarded {
-                worker: worker.name.clone(),
-                id,
-                newest,
-            }),
-            _ => Ok(()),
-        }
+        let recovery = self.recovery(&worker.name.job);
+        let Some(newest) = recovery.spent_up_to(worker.id) else {
+            return Ok(());
+        };
+        let next = match &recovery.rollback {
+            Some(it) if it.checkpoint < Some(newest) && id.rollback_epoch < it.rollback_epoch => {
+                let rollback_epoch = it.rollback_epoch;
+                following(newest).max(CheckpointId {
+                    rollback_epoch,
+                    ..id
+                })
+            }
+            _ if id <= newest => following(newest),
+            _ => return Ok(()),
+        };
+        Err(Rejected::CheckpointDiscarded {
+            worker: worker.name.clone(),
+            id,
+            newest,
+            next,
+        })
     }
 }
 

@@ -25,7 +25,7 @@ pub(crate) struct ClusterRestore {
     survivors: Vec<Survivor>,
 }
 
-/// A worker of the lost cluster. The entry counts until the worker is taken over.
+/// A worker of the lost cluster. Its epochs count until the worker is taken over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Survivor {
     worker: WorkerId,
@@ -33,6 +33,8 @@ pub(crate) struct Survivor {
     lost_epoch: Epoch,
     /// The epoch that an open has given it instead.
     reopened_as: Option<Epoch>,
+    /// Under any epoch, it has continued an ops journal at an offset that it named.
+    has_continued: bool,
 }
 
 impl State {
@@ -53,6 +55,7 @@ impl State {
                 worker: worker.id,
                 lost_epoch: worker.epoch,
                 reopened_as: None,
+                has_continued: false,
             });
         }
         survivors.sort_by_key(|it| it.worker);
@@ -72,14 +75,19 @@ impl State {
         });
     }
 
-    fn survivor(&self, worker: &Worker) -> Option<(&ClusterRestore, usize)> {
+    /// A worker's place among the survivors, even if it was taken over since.
+    fn listed_survivor(&self, worker: &Worker) -> Option<(&ClusterRestore, usize)> {
         let restore = self.recovery(&worker.name.job).cluster_restore.as_ref()?;
         let survivors = &restore.survivors;
-        let nth = survivors
-            .binary_search_by_key(&worker.id, |it| it.worker)
-            .ok()?;
-        let it = survivors[nth];
-        (it.reopened_as.unwrap_or(it.lost_epoch) == worker.epoch).then_some((restore, nth))
+        let nth = survivors.binary_search_by_key(&worker.id, |it| it.worker);
+        Some((restore, nth.ok()?))
+    }
+
+    fn survivor(&self, worker: &Worker) -> Option<(&ClusterRestore, usize)> {
+        self.listed_survivor(worker).filter(|(restore, nth)| {
+            let it = restore.survivors[*nth];
+            it.reopened_as.unwrap_or(it.lost_epoch) == worker.epoch
+        })
     }
 
     fn change_survivors(
@@ -137,13 +145,32 @@ impl State {
         open: &OpenJournal,
         changes: &mut Vec<StoreChange>,
     ) {
-        if open.kind == JournalKind::Ops
-            && open.expected.is_some()
-            && let Some((restore, nth)) = self.survivor(&self.workers[&id])
-            // A directory that crashes before it has stored its new epoch needs the entry again.
+        if open.kind != JournalKind::Ops || open.expected.is_none() {
+            return;
+        }
+        let (worker, job) = (&self.workers[&id], &open.journal.owner.job);
+        // A directory that crashes before it has stored its new epoch needs the entry again.
+        if let Some((restore, nth)) = self.survivor(worker)
             && restore.survivors[nth].reopened_as.is_none()
         {
-            self.change_survivors(&open.journal.owner.job, changes, |it| {
+            self.forget_survivor(id, changes);
+        } else if let Some((restore, nth)) = self.listed_survivor(worker)
+            && !restore.survivors[nth].has_continued
+            && self.needs_consent()
+        {
+            self.change_survivors(job, changes, |it| it[nth].has_continued = true);
+        }
+    }
+
+    /// Notes that this cluster has all that a worker wrote to the lost one.
+    pub(in crate::domain) fn forget_survivor(
+        &mut self,
+        id: WorkerId,
+        changes: &mut Vec<StoreChange>,
+    ) {
+        let worker = &self.workers[&id];
+        if let Some((_, nth)) = self.listed_survivor(worker) {
+            self.change_survivors(&worker.name.job.clone(), changes, |it| {
                 it.remove(nth);
             });
         }
@@ -171,6 +198,7 @@ impl State {
     }
 
     /// The epoch that an open has replaced, unless the worker was taken over since.
+    #[cfg(feature = "server")]
     pub(crate) fn lost_epoch(&self, worker: &Worker) -> Option<Epoch> {
         let (restore, nth) = self.survivor(worker)?;
         let it = restore.survivors[nth];
@@ -226,19 +254,23 @@ impl State {
         }
     }
 
-    /// Refuses a worker's first checkpoint in this cluster, if lost writes may lie before it. That is
-    /// so if the worker has only been opened again, or if it skips ids.
+    /// Refuses a worker's first checkpoint in this cluster, if lost writes may lie before it, or if
+    /// the lost cluster may have confirmed its id. `covers_raw`: it covers a raw journal.
     pub(in crate::domain) fn check_no_gap(
         &self,
         worker: &Worker,
-        id: CheckpointId,
+        (id, covers_raw): (CheckpointId, bool),
     ) -> Result<(), Rejected> {
         let job = &worker.name.job;
         let known = worker.newest_checkpoint().map(|it| it.id);
         let known = known.or(self.line_id(job));
-        let used = known.max(self.recovery(job).spent_up_to(worker.id));
-        let skips = following(used.unwrap_or_default()).number < id.number;
-        let is_doubtful = skips || self.lost_epoch(worker).is_some();
+        let is_doubtful = match (&self.recovery(job).rollback, self.listed_survivor(worker)) {
+            (Some(rollback), _) => id.rollback_epoch < rollback.rollback_epoch,
+            // The writer of an ops journal sends its files again if the cluster lacks some of them.
+            (None, Some((restore, nth))) => covers_raw || !restore.survivors[nth].has_continued,
+            // The worker may have begun after the backup.
+            (None, None) => covers_raw && following(known.unwrap_or_default()).number < id.number,
+        };
         match is_doubtful && self.may_lack_checkpoints(job, known, id) {
             true => Err(Rejected::MayLackWrites {
                 worker: worker.name.clone(),
@@ -251,4 +283,4 @@ impl State {
 }
 
 message! { ClusterRestore = pb::StoredClusterRestore { by, newest, survivors } }
-message! { Survivor = pb::StoredSurvivor { worker, lost_epoch, reopened_as } }
+message! { Survivor = pb::StoredSurvivor { worker, lost_epoch, reopened_as, has_continued } }

@@ -123,9 +123,14 @@ impl State {
         dropped: impl IntoIterator<Item = CheckpointId>,
         changes: &mut Vec<StoreChange>,
     ) {
+        let (dropped, mut removed) = (Vec::from_iter(dropped), Vec::new());
+        let newest = self.workers[&owner].newest_checkpoint();
+        if newest.is_some_and(|it| dropped.contains(&it.id)) {
+            self.spend_ids(owner, changes);
+        }
+
         let (worker, of_job) = self.checkpoints_mut(owner);
         let line = of_job.line().map(|it| it.id);
-        let (dropped, mut removed) = (Vec::from_iter(dropped), Vec::new());
         for &id in &dropped {
             if let Some(checkpoint) = worker.checkpoints.remove(&id) {
                 if worker.is_in_roster() {

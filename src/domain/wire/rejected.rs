@@ -59,6 +59,6 @@ reasons! {
     LacksDeletedWorkers { job, id, deleted },
     ProgramRuns { worker, host, revision, lease_ms },
     CheckpointBeforeLine { worker, id, line },
-    CheckpointDiscarded { worker, id, newest },
+    CheckpointDiscarded { worker, id, newest, next },
     MayLackWrites { worker, id, known },
 }

@@ -67,6 +67,8 @@ pub(super) async fn run(task: Task, context: &Context) -> Result<Exit, Failure> 
     };
     let dir =
         JournaledDir::open(&client, &worker, &task.dir, JournaledDirOptions::default()).await?;
+    let rollback = client.job_details(&worker.job).await?.rollback;
+    let rollback_epoch = rollback.map_or(0, |it| it.rollback_epoch);
     let text = fs::read(&task.input).map_err(|error| exit::cannot("read", &task.input, &error))?;
     let mut state =
         WordCount::load(&task.dir).map_err(|error| exit::cannot("read", &task.dir, &error))?;
@@ -103,7 +105,7 @@ pub(super) async fn run(task: Task, context: &Context) -> Result<Exit, Failure> 
             let number = at.div_ceil(task.checkpoint_lines);
             let asked = Instant::now();
             let id = CheckpointId {
-                rollback_epoch: 0,
+                rollback_epoch,
                 number,
             };
             match dir.checkpoint(id).await {

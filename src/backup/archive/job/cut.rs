@@ -110,10 +110,10 @@ impl<'a> Cuts<'a> {
         rewind.map(|it| it.doubt())
     }
 
-    /// The workers that had files at the time of the newest manifest.
-    pub(crate) fn workers(&self) -> impl Iterator<Item = &str> {
-        let newest = self.newest.first().into_iter();
-        let listed = newest.flat_map(|it| &it.manifest.volumes);
+    /// The workers that had files in the state `then`, or else at the time of the newest manifest.
+    pub(crate) fn workers(&self, then: Option<&'a JobState>) -> impl Iterator<Item = &str> {
+        let state = then.or(self.newest.first().copied()).into_iter();
+        let listed = state.flat_map(|it| &it.manifest.volumes);
         listed
             .filter(|it| it.offset > 0)
             .map(|it| it.worker.as_str())

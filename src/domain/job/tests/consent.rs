@@ -99,11 +99,11 @@ fn one_worker_of_several_goes_back_only_with_its_job() {
             );
         }
 
-        // After the job's rollback it may be repeated, until the worker writes.
+        // After the job's rollback it may be repeated, until a worker writes.
         it.try_rollback(None, None).unwrap();
         it.try_takeover("a", RestorePoint::Line, None).unwrap();
         it.try_takeover("a", RestorePoint::Line, None).unwrap();
-        it.write("a", "log", 1);
+        it.write("b", "log", 1);
         assert!(it.try_takeover("a", RestorePoint::Line, None).is_err());
 
         assert!(it.change(0, Step::Independent(true)));
@@ -122,11 +122,12 @@ fn a_late_worker_cannot_move_the_line_back() {
     };
     assert_eq!(it.try_make("b", id("1"), "log"), Err(late));
 
+    // An independent worker can, but what was confirmed still needs consent.
     assert!(it.change(0, Step::Independent(true)));
     it.all_make(&["b"], "1");
-    assert_eq!(it.bench.state.line_id(&job()), Some(id("5")));
-    it.try_rollback(None, None).unwrap();
-    assert_eq!(it.bench.checkpoints("j/a"), [1, 2, 3, 4, 5]);
+    assert_eq!(it.try_rollback(None, None), Err(discards("1", "5")));
+    let alone = it.try_takeover("a", RestorePoint::Line, None);
+    assert_eq!(alone, Err(discards("1", "5")));
 }
 
 #[test]
@@ -146,15 +147,16 @@ fn a_discarded_id_is_never_used_again() {
             "{refused:?}"
         );
     }
-    it.all_make(&["a", "b"], "5");
+    assert!(it.try_make("a", id("5"), "log").is_err(), "it counts on");
+    it.all_make(&["a", "b"], "2:5");
     assert_eq!(it.verdict("4"), Verdict::Discarded);
 
     // The ids that an independent worker loses are spent only for itself.
     assert!(it.change(0, Step::Independent(true)));
-    it.all_make(&["a"], "7");
+    it.all_make(&["a"], "2:7");
     it.try_takeover("a", RestorePoint::Line, None).unwrap();
-    assert!(it.try_make("a", id("7"), "log").is_err());
-    it.all_make(&["b"], "6");
+    assert!(it.try_make("a", id("2:7"), "log").is_err());
+    it.all_make(&["b"], "2:6");
 
     // The next rollback epoch is free, and so are all ids for a new job of the same name.
     it.all_make(&["a"], "9:1");
@@ -187,6 +189,10 @@ fn the_workers_of_a_removed_job_have_no_part_in_a_new_job_of_its_name() {
     ] {
         assert_eq!(it.apply(&command), of_removed, "{command:?}");
     }
+
+    // Nor have the new workers in the removed job, when that returns.
+    it.try_rollback(Some("4"), Some(DISCARD)).unwrap();
+    assert_eq!(it.worker("c").newest_checkpoint(), None);
 }
 
 #[test]
@@ -207,7 +213,7 @@ fn no_removed_job_is_forgotten_for_another() {
 }
 
 #[test]
-fn a_primary_that_renews_its_lease_is_fenced_only_with_consent() {
+fn a_primary_that_may_be_alive_is_fenced_only_with_consent() {
     let fence = Consent {
         fence_primary: true,
         ..Consent::default()
@@ -218,6 +224,7 @@ fn a_primary_that_renews_its_lease_is_fenced_only_with_consent() {
         (3_001, true, None, true),
         (3_001, true, Some(fence), false),
         (3_000, true, None, false),
+        (3_000, true, Some(Consent::default()), true),
         (3_001, false, Some(Consent::default()), true),
         (3_001, false, None, false),
     ] {

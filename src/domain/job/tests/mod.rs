@@ -263,11 +263,8 @@ impl Model {
         self.roster = workers;
         self.discarded
             .extend(self.made.extract_if(.., |id, _| *id > line).map(|it| it.0));
-        // Some applications take the new epoch, and others only count on.
         self.next.number += 1;
-        if nth.is_multiple_of(2) {
-            self.next.rollback_epoch = done.rollback_epoch;
-        }
+        self.next.rollback_epoch = done.rollback_epoch;
     }
 
     fn check(&self, state: &State) {

@@ -12,7 +12,7 @@ impl Job {
         let checked = self
             .bench
             .state
-            .check_no_gap(self.worker(name), id(checkpoint));
+            .check_no_gap(self.worker(name), (id(checkpoint), true));
         checked.is_err()
     }
 
@@ -69,8 +69,10 @@ fn an_open_replaces_a_lost_epoch_once() {
 
     it.accept(&take_over("j/a", None, RestorePoint::Latest));
     assert_eq!(it.bench.state.lost_epoch(it.worker("a")), None);
-    assert!(!it.has_gap("a", "3"));
-    assert!(it.has_gap("a", "4"));
+    assert!(
+        it.has_gap("a", "3"),
+        "the takeover keeps what it has written"
+    );
 }
 
 #[test]
@@ -81,7 +83,11 @@ fn checkpoints_that_a_survivor_skips_are_never_confirmed() {
     it.open("a");
     it.open("b");
 
-    // Only `a` has lost checkpoints.
+    // Both continue their journals. Only `a` has lost checkpoints.
+    assert!(it.try_make("a", id("9"), "log").is_err());
+    for (journal, tail) in [("j/a/log", 7), ("j/b/log", 5)] {
+        it.accept(&open_journal(journal, it.worker("a").epoch.0, Some(tail)));
+    }
     it.make("a", id("9"), "log");
     for number in ["6", "7", "8", "9"] {
         it.make("b", id(number), "log");
@@ -116,6 +122,10 @@ fn nobody_joins_a_rollback_of_the_lost_cluster() {
     let epoch = late.unwrap().rollback_epoch;
     assert!(epoch > 1_000_000, "{epoch}");
 
+    assert!(
+        it.has_gap("a", "3"),
+        "the lost cluster may have had this id"
+    );
     assert!(!it.has_gap("a", &format!("{epoch}:9")));
     it.all_make(&["a"], &format!("{epoch}:9"));
     assert_eq!(it.verdict("1:3"), Verdict::Discarded);
