@@ -192,6 +192,21 @@ struct Which {
 }
 
 impl Which {
+    /// The same as [`Self::find`], but never chooses between the backups of several clusters.
+    async fn find_for_restore<'a>(
+        self,
+        opener: &Opener<'a>,
+    ) -> Result<(Found<'a>, PathBuf), Failure> {
+        let is_named = self.backup.is_some();
+        let found = self.find(opener).await?;
+        if let (Found::Backup(source), false) = (&found.0, is_named)
+            && let Source::Bucket(bucket, _) = &**source
+        {
+            s3::require_one_cluster(bucket).await?;
+        }
+        Ok(found)
+    }
+
     /// Returns the backup or the archive, and the place for scratch space.
     async fn find<'a>(self, opener: &Opener<'a>) -> Result<(Found<'a>, PathBuf), Failure> {
         let found = match opener.open(self.source, None).await? {
@@ -392,7 +407,7 @@ async fn restore_worker(
     from: Which,
     worker: one_worker::OneWorker,
 ) -> Result<(), Failure> {
-    match from.find(opener).await? {
+    match from.find_for_restore(opener).await? {
         (Found::Archive(archive), scratch) => {
             Box::pin(archive.restore_worker(worker, &scratch)).await
         }
@@ -413,15 +428,11 @@ async fn restore_cluster(
     retires: bool,
     (at, alignment): (Option<At>, Alignment),
 ) -> Result<(), Failure> {
-    let (is_named, old) = (
-        from.backup.is_some(),
-        if retires {
-            OldCluster::Retired
-        } else {
-            OldCluster::LeftAlone
-        },
-    );
-    let source = match from.find(opener).await?.0 {
+    let old = match retires {
+        true => OldCluster::Retired,
+        false => OldCluster::LeftAlone,
+    };
+    let source = match from.find_for_restore(opener).await?.0 {
         Found::Archive(archive) => {
             return archive
                 .restore_cluster(data_dir, old, (Goal::of(at)?, alignment))
@@ -435,9 +446,6 @@ async fn restore_cluster(
         }
         Found::Backup(source) => *source,
     };
-    if let (Source::Bucket(bucket, _), false) = (&source, is_named) {
-        s3::require_one_cluster(bucket).await?;
-    }
     let are_independent = alignment == Alignment::Independent;
     let new = source.restore(opener.context, data_dir, old, are_independent);
     let (new, mut summary) = (new.await?, Summary::of(&source));

@@ -6,7 +6,7 @@ use crate::{
     client::local_journal::SEGMENT_BYTES,
     codec::wire,
     domain::{
-        JournalKind, JournalName, Offset, OffsetRange,
+        Epoch, JournalKind, JournalName, Offset, OffsetRange,
         journal::{fold_copy, is_fold_copy},
     },
     pb,
@@ -21,6 +21,8 @@ pub(super) struct ListedJournal {
     pub(super) kind: JournalKind,
     /// Its length.
     pub(super) bytes: u64,
+    /// The epoch of its last writer or takeover.
+    pub(super) epoch: Epoch,
     /// Where a takeover at the latest bytes would cut it, if at all.
     pub(super) restart_cut: Option<Offset>,
     /// What a fold has left out. Empty for a long journal whose first fold still waits, which is restored like a folded one.
@@ -47,6 +49,7 @@ pub(super) fn listed(answer: pb::ListJournalsResponse) -> Listed {
         let listed = ListedJournal {
             kind,
             bytes: stat.tail,
+            epoch: Epoch(stat.token.unwrap_or_default().epoch),
             restart_cut: stat.restart_cut.map(Offset),
             padding: stat.folded.or(waiting).map(padding_of),
         };

@@ -86,18 +86,24 @@ async fn a_directory_of_run_is_replaced_only_if_that_costs_nothing() {
     let mut holder = a.hold("--sync-timeout 1s", "", "echo late > f").await;
     let mut standby = b.start("$RUN --standby -- true");
     standby.says("has caught up").await;
-    b.sh("$BIN run --job shop --worker other --dir other -- true")
+    b.sh("$BIN run --job shop --worker other --dir other -- true; mkdir kept; $BIN backup create kept/b")
         .await;
+    let mut third = b.start("$BIN run shop/third --dir /srv/third -- sh -c 'touch /srv/third/f; echo started; exec sleep 1h'");
+    third.says("started").await;
+    let server = cluster.nodes[0].data_dir.display().to_string();
     for (host, to, why) in [
         (&a, "/srv/shop", "in the mount"),
         (&a, "/srv/shop/new/below", "in the mount"),
         (&b, "/srv/shop", "another process has it open"),
         (&b, "other", "directory of worker shop/other"),
+        (&b, "/srv/third", "the mount of worker shop/third"),
+        (&b, "kept", "is a backup"),
+        (&b, &server, "a server's data directory"),
     ] {
         host.fails(&format!("{RESTORE} {to} --force"), 1, &[why])
             .await;
     }
-    drop(standby);
+    drop((standby, third));
 
     phase("--force is not advised over the only copy of a change");
     cluster.kill9_all();

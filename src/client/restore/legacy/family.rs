@@ -225,6 +225,7 @@ mod tests {
                 let listed = ListedJournal {
                     kind: *kind,
                     bytes: 0,
+                    epoch: crate::domain::Epoch(1),
                     restart_cut: None,
                     padding: None,
                 };

@@ -117,6 +117,7 @@ impl Legacy {
             let listed = ListedJournal {
                 kind: *kind,
                 bytes: tail.0,
+                epoch: taken.epoch,
                 restart_cut: None,
                 padding: None,
             };

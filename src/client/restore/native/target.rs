@@ -342,6 +342,7 @@ impl TargetDir {
         self.check_inhabitants(at, is_own || content.is_empty())?;
         if !is_own {
             self.check_foreign_journals(&content)?;
+            self.check_not_in_service(at, &content)?;
         }
         if self.stays
             && let Some(fixed) = content
@@ -403,6 +404,25 @@ impl TargetDir {
         Err(self.refuse(&why, "choose a directory that no other worker uses"))
     }
 
+    /// Refuses to replace the files of a running program, or what the servers and their backups store.
+    fn check_not_in_service(&self, at: &Path, content: &[OsString]) -> Result<(), ClientError> {
+        let source = mounts::source_at(&self.real(at)?).unwrap_or_default();
+        let inner = content.iter().map(|name| at.join(name));
+        let why = match source.strip_prefix(mounts::RUN_SOURCE) {
+            _ if content.is_empty() => None,
+            Some(worker) => Some(format!("it is the mount of worker {worker}")),
+            None => std::iter::once(at.to_owned())
+                .chain(inner)
+                .find_map(|path| {
+                    let what = stored_in(&path)?;
+                    Some(format!("{} is {what}", path.display()))
+                }),
+        };
+        why.map_or(Ok(()), |why| {
+            Err(self.refuse(&why, "choose another directory"))
+        })
+    }
+
     /// Refuses to replace any content without `force`.
     fn check_leave(&self, content: &[OsString], why: &str) -> Result<(), ClientError> {
         if self.force || content.is_empty() {
@@ -411,23 +431,25 @@ impl TargetDir {
         let next = match self.is_ahead() {
             _ if !self.takes_force => "choose an empty directory, and copy the files from there",
             true => {
-                "it holds changes that the cluster lacks, which --force would destroy: start the worker there, or choose another directory"
+                "it may hold changes that the cluster lacks, which --force would destroy: start the worker there, or choose another directory"
             }
             false => "choose another directory, or replace its content with --force",
         };
         Err(self.refuse(why, next))
     }
 
-    /// Whether the directory has more of a journal than the cluster.
+    /// Whether the directory has more of a journal than the cluster, or is from a cluster that was lost.
     fn is_ahead(&self) -> bool {
         let home = format::home_in(&self.directory);
         let Ok(Some(identity)) = WorkerIdentity::read(&home) else {
             return false;
         };
-        identity.journals.keys().any(|name| {
-            let there = self.journals.get(name).map_or(0, |listed| listed.bytes);
-            matches!(Segments::length_of(&home, name), Ok(Some(here)) if here.0 > there)
-        })
+        let mut eras = self.journals.values().map(|it| it.epoch.era());
+        eras.any(|era| era > identity.epoch.era())
+            || identity.journals.keys().any(|name| {
+                let there = self.journals.get(name).map_or(0, |listed| listed.bytes);
+                matches!(Segments::length_of(&home, name), Ok(Some(here)) if here.0 > there)
+            })
     }
 
     /// Locks the present directory, so that no worker uses it; fails if one does.
@@ -444,6 +466,19 @@ impl TargetDir {
 
     fn refuse(&self, why: &str, next: &str) -> ClientError {
         ClientError::unusable(self.named.clone(), why, next)
+    }
+}
+
+/// What dos-cluster itself keeps in a directory, going by the names in its formats.
+fn stored_in(directory: &Path) -> Option<&'static str> {
+    let has = |name: &str| fs::exists(&directory.join(name)).unwrap_or(false);
+    let name = directory.file_name()?.as_bytes();
+    if has("IDENTITY") && has("state") {
+        Some("a server's data directory")
+    } else if has("BACKUP") && has("image") {
+        Some("a backup")
+    } else {
+        name.starts_with(b"dos-archive-").then_some("an archive")
     }
 }
 
