@@ -1,6 +1,6 @@
 //! Asks before what cannot be undone: the person types a word that names it.
 
-use std::io::{self, BufRead};
+use std::io::{self, BufRead, IsTerminal};
 
 use crate::{
     client::Effect,
@@ -12,8 +12,14 @@ use crate::{
 const LINE_BYTES_MAX: u64 = 1024;
 
 /// Asks for one of `words`, after showing the first. Fails, with nothing changed, if something else is typed, or nothing.
+/// Also fails if the input is no terminal: a script would hang, or lose a line of its own input.
 pub(super) async fn confirm(context: &Context, what: &str, words: &[&str]) -> Result<(), Failure> {
     let word = words.first().copied().unwrap_or_default();
+    if !io::stdin().is_terminal() {
+        return Err(not_confirmed(&format!(
+            "there is no terminal to ask \"{what}?\", and to type {word}"
+        )));
+    }
     context
         .output
         .talk(&format!("{what}? Type {word} to go on:"));
@@ -31,17 +37,19 @@ fn check(typed: &str, words: &[&str]) -> Result<(), Failure> {
         return Ok(());
     }
     let word = words.first().copied().unwrap_or_default();
-    let message = match typed {
-        "" => format!("not confirmed, so nothing was changed: {word} was not typed"),
-        other => {
-            format!("not confirmed, so nothing was changed: you typed {other:?} instead of {word}")
-        }
-    };
-    Err(Failure {
+    Err(not_confirmed(&match typed {
+        "" => format!("{word} was not typed"),
+        other => format!("you typed {other:?} instead of {word}"),
+    }))
+}
+
+fn not_confirmed(why: &str) -> Failure {
+    let message = format!("not confirmed, so nothing was changed: {why}");
+    Failure {
         effect: Some(Effect::None),
         ..Failure::new(Exit::Refused, message)
             .try_next("the same with --yes, which skips the question")
-    })
+    }
 }
 
 #[cfg(test)]

@@ -83,7 +83,8 @@ async fn two_of_three_machines_are_lost_and_the_third_ones_data_become_a_new_clu
     assert_eq!(plan["members"], serde_json::json!(["n1", "n2", "n3"]));
     assert!(plan["bytes"].as_u64().unwrap() >= total, "{plan}");
     assert!(plan["written_at_unix_ms"].as_u64().unwrap() > 0, "{plan}");
-    for typed in ["", "\n", "yes\n", "n1\n"] {
+    // Only a terminal can answer.
+    for typed in ["", "yes\n", &format!("{}\n", &old_id[..8])] {
         let refused = recover(&dir, &[], typed).await;
         let refused = refused.exits_with(4, &["nothing was changed", &old_id[..8]]);
         assert!(refused.stdout.contains("NEWEST ENTRY"), "{refused:#?}");
@@ -135,10 +136,8 @@ async fn two_of_three_machines_are_lost_and_the_third_ones_data_become_a_new_clu
     let refused = cluster.nodes[survivor].fails_to_start().await;
     let _ = refused.exits_with(1, &["was interrupted", "dos-cluster recover --data-dir"]);
 
-    phase("the right answer makes a cluster of one");
-    let done = recover(&dir, &[], &format!("{}\n", &old_id[..8]))
-        .await
-        .done();
+    phase("--yes makes a cluster of one");
+    let done = recover(&dir, &["--yes"], "").await.done();
     assert!(done.stderr.contains("dos-cluster join"), "{done:#?}");
     assert!(done.stderr.contains(new_id), "{done:#?}");
     cluster.nodes[survivor].start();
