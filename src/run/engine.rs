@@ -59,9 +59,10 @@ const SHELLS: [&str; 9] = [
 
 /// Programs and words of the shell that are followed by a command.
 #[rustfmt::skip]
-const WRAPPERS: [&str; 32] = [
-    "!", "{", "busybox", "chrt", "do", "doas", "dumb-init", "elif", "else", "env", "eval", "exec", "flock", "gosu", "if", "ionice", "nice",
-    "nohup", "runuser", "setpriv", "setsid", "sg", "stdbuf", "su", "sudo", "taskset", "then", "time", "timeout", "tini", "until", "while",
+const WRAPPERS: [&str; 34] = [
+    "!", "{", "busybox", "chrt", "command", "do", "doas", "dumb-init", "elif", "else", "env", "eval", "exec", "flock", "gosu", "if", "ionice",
+    "nice", "nohup", "runuser", "setpriv", "setsid", "sg", "stdbuf", "su", "sudo", "taskset", "then", "time", "timeout", "tini", "until",
+    "while", "xargs",
 ];
 
 const PRINTERS: [&str; 2] = ["echo", "printf"];
@@ -167,7 +168,7 @@ fn in_command(words: &[&str], locate: Locate<'_>, depth: usize) -> Option<Start>
     let wraps = WRAPPERS.contains(&name) || SHELLS.contains(&name);
     let mut is_after_shell = false;
     for (at, word) in words.iter().enumerate().skip(first) {
-        if PRINTERS.contains(word) {
+        if PRINTERS.contains(word) || name == "command" && word.starts_with("-v") {
             break;
         }
         if at == first || wraps || words[at - 1] == "-c" {

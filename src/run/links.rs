@@ -30,7 +30,7 @@ pub(super) fn leading_out(top: &Path, names: &[OsString]) -> io::Result<Vec<(Pat
         if found.is_dir() {
             left.extend(fs::list_dir(&path)?.iter().map(|name| path.join(name)));
         } else if found.is_symlink()
-            && let Some(target) = resolve(&path)
+            && let Some(target) = resolve(&path, |_| true)
             && !target.starts_with(top)
             && may_hold_data(&target)
         {
@@ -41,14 +41,26 @@ pub(super) fn leading_out(top: &Path, names: &[OsString]) -> io::Result<Vec<(Pat
     Ok(links)
 }
 
+/// The directory outside the mount `top` to which a new link would lead. `path` is the link's directory joined with its target.
+///
+/// Only directories count, because programs make harmless links to sockets, programs and names that never exist.
+pub(super) fn outside_directory(top: &Path, path: &Path) -> Option<PathBuf> {
+    // IMPORTANT: the caller serves the mount, so a look into it would wait for ever.
+    let target = resolve(path, |it| !it.starts_with(top))?;
+    let is_installed = INSTALLED.iter().any(|it| target.starts_with(it));
+    (!target.starts_with(top) && !is_installed && target.is_dir()).then_some(target)
+}
+
 /// Where an absolute path leads, even if nothing is there yet. `None` for a loop, and for a descriptor such as `/dev/stdout`.
-fn resolve(path: &Path) -> Option<PathBuf> {
+fn resolve(path: &Path, may_read: impl Fn(&Path) -> bool) -> Option<PathBuf> {
     let parts = |path: &Path| path.iter().rev().map(OsString::from).collect::<Vec<_>>();
     let (mut resolved, mut left, mut links) = (PathBuf::new(), parts(path), 0);
     while let Some(part) = left.pop() {
         if part == ".." {
             resolved.pop();
-        } else if let Ok(target) = fs::read_link(&resolved.join(&part)) {
+        } else if may_read(&resolved.join(&part))
+            && let Ok(target) = fs::read_link(&resolved.join(&part))
+        {
             links += 1;
             let is_descriptor =
                 resolved == Path::new("/proc") && left.last().is_some_and(|it| it == "fd");

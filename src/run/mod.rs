@@ -139,6 +139,11 @@ impl Run {
         })
     }
 
+    /// Whether new links to outside directories are refused. In a container, their paths mean other places.
+    fn checks_new_links(&self) -> bool {
+        !self.allows_outside_links && !self.is_for_pods && self.kill.is_none()
+    }
+
     /// Whether only this user may enter the mount. Root's is open, because its program may become another user.
     fn is_private(&self) -> bool {
         !self.allows_other && !rustix::process::geteuid().is_root()

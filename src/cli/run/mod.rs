@@ -74,7 +74,7 @@ pub(super) struct Run {
     /// Import the directory's existing files, if the worker is new
     #[arg(long, help_heading = "Files")]
     import: bool,
-    /// Import symbolic links that lead out of the directory; what the program writes through them is not replicated
+    /// Allow symbolic links that lead out of the directory, in an import and in the mount; what the program writes through them is not replicated
     #[arg(long, help_heading = "Files")]
     allow_outside_links: bool,
     /// Open the mount to other users, such as Docker, as far as the files' modes allow; needs `user_allow_other` in /etc/fuse.conf [default: only if `run` is root]

@@ -13,7 +13,7 @@ use std::{
     ffi::OsStr,
     io,
     os::unix::ffi::OsStrExt,
-    path::Path,
+    path::{Path, PathBuf},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -31,6 +31,7 @@ use glob::{MatchOptions, Pattern};
 use rustix::fs::{FallocateFlags, FileType as Kind, OFlags, XattrFlags};
 
 use super::{
+    links,
     live::{Access, LiveVolume, Volume, Wait, Waited},
     rhythm::Rhythm,
     usage::Usage,
@@ -70,6 +71,8 @@ pub(super) struct Requests {
     pub(super) usage: Arc<Usage>,
     pub(super) unanswered: Unanswered,
     pub(super) reads: Reads,
+    /// The mount's path, if links to directories outside it are refused.
+    pub(super) confines_links_to: Option<PathBuf>,
 }
 
 /// Answers with the error, or with `$ok`.
@@ -119,6 +122,14 @@ fn access(request: &Request, inode: INodeNo) -> Access {
 type Commit = (Offset, Undo);
 
 impl Requests {
+    /// The directory outside the mount to which a new link in `parent` would lead, unless that is allowed.
+    fn outside_directory(&self, parent: INodeNo, target: &Path) -> Option<PathBuf> {
+        let top = self.confines_links_to.as_ref()?;
+        let below = self.live.with(|volume| Ok(volume.path_of(number(parent))));
+        let parent = top.join(below.ok()?.unwrap_or_default());
+        links::outside_directory(top, &parent.join(target))
+    }
+
     /// Opens a file. One whose name is not known any more counts as matching `--sync-writes`.
     fn handle(&self, volume: &mut Volume, number: usize, flags: i32) -> FileHandle {
         let options = MatchOptions {
@@ -360,6 +371,14 @@ impl Filesystem for Requests {
         owner: Owner,
         reply: ReplyEntry,
     ) {
+        if let Some(outside) = self.outside_directory(parent, target) {
+            tracing::warn!(
+                "refused the symbolic link {name:?} to {outside:?}, because the cluster would not get \
+                 what the program writes there; keep that data in the mount, or give `run` \
+                 --allow-outside-links"
+            );
+            return reply.error(Errno::EPERM);
+        }
         let new = NewFile {
             target: target.as_os_str().as_bytes(),
             ..NewFile::new(typed(Kind::Symlink, 0o777), 0, owner)

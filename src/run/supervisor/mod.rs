@@ -150,14 +150,7 @@ impl Supervisor<'_> {
         let mut not_before = Duration::ZERO;
         loop {
             let mut copy = self.copy();
-            match self.last_turn.take() {
-                // Freeing the tables takes long with many files, and clients wait until this host forwards them.
-                Some(mut turn) if seized.is_none() => {
-                    copy.last_checksums = turn.take_checksums();
-                    drop(std::thread::Builder::new().spawn(|| drop(turn)))
-                }
-                turn => copy.last_turn = turn,
-            }
+            self.pass_last_turn(&mut copy, seized.is_some());
             let mut held = match seized.take() {
                 Some(held) => held,
                 None => match self.wait(&mut copy, not_before).await {
@@ -212,6 +205,18 @@ impl Supervisor<'_> {
                 None => host.note("the lease was handed over; standing by".into()),
             }
             host.status.restarts.inc();
+        }
+    }
+
+    /// Gives the copy what the last turn as primary has left. It needs the tables only if this host has seized the lease again.
+    fn pass_last_turn(&mut self, copy: &mut VolumeCopy, is_seized: bool) {
+        match self.last_turn.take() {
+            // Freeing the tables takes long with many files, and clients wait until this host forwards them.
+            Some(mut turn) if !is_seized => {
+                copy.last_checksums = turn.take_checksums();
+                drop(std::thread::Builder::new().spawn(|| drop(turn)))
+            }
+            turn => copy.last_turn = turn,
         }
     }
 

@@ -324,6 +324,7 @@ impl Supervisor<'_> {
             reads: Reads::default(),
             xattrs: XattrRequests::new(held.xattr_permit()),
             usage: gate.usage.clone(),
+            confines_links_to: run.checks_new_links().then(|| self.directory.path.clone()),
         };
 
         stop_on_error(&live, self.attach(requests, &live)).await?;

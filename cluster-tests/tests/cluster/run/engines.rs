@@ -75,6 +75,14 @@ async fn a_program_that_could_run_twice_or_write_outside_the_mount_is_refused() 
     a.sh("$RUN --import --allow-outside-links -- test -L /srv/shop/log")
         .await;
 
+    let waldir = "$RUN -- sh -c 'mkdir -p /srv/shop/data; ln -s ../../fast /srv/shop/data/wal'";
+    a.fails(waldir, 1, &["not permitted", "--allow-outside-links"])
+        .await;
+    a.sh("$RUN -- ln -s /srv/shop/data /bin/sh /srv/missing /srv/shop/data")
+        .await;
+    a.sh("$RUN --allow-outside-links -- ln -s /srv/fast /srv/shop/data")
+        .await;
+
     phase("a script in the mount");
     a.fails("$RUN -- /srv/shop/start", 4, &["add --kill-command"])
         .await;
