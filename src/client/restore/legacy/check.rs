@@ -13,14 +13,14 @@ use crate::{
     client::{ClientError, restore::staging::Staging},
     codec::evlog::Event,
     domain::{
-        CheckpointId, JournalName, WorkerRef,
+        CheckpointId, JournalName,
         legacy::{INITIALIZER, scan::CheckpointIds},
     },
     env::fs,
 };
 
 /// Files, besides its event log, without which a worker exits.
-const REQUIRED: [&str; 5] = [
+pub(super) const REQUIRED: [&str; 5] = [
     "checkpoint_ids",
     "local-topology",
     LOCAL_KEYS,
@@ -31,13 +31,6 @@ const REQUIRED: [&str; 5] = [
 const REQUIRED_OF_OTHERS: [&str; 2] = ["tcp-data", "connection-addresses"];
 /// Length of an entry of `.checkpoint_ids`, in bytes; only the last entry counts.
 const ENTRY_BYTES: usize = 24;
-
-/// The suffixes of the files that a worker needs.
-pub(super) fn required(worker: &WorkerRef) -> impl Iterator<Item = &'static str> + use<> {
-    let is_other = worker.worker.as_str() != INITIALIZER;
-    let of_others = REQUIRED_OF_OTHERS.into_iter().filter(move |_| is_other);
-    REQUIRED.into_iter().chain(of_others)
-}
 
 /// The position of an entry in an event log: the number of the part, and the offset in it.
 type Place = (usize, u64);
@@ -67,7 +60,7 @@ pub(super) fn check(
         .iter()
         .filter(|log| has_events(staging, log))
         .collect();
-    let mut lacks = missing(family, &files, &advice.worker)?;
+    let mut lacks = missing(family, &files, &REQUIRED)?;
     if logs.is_empty() {
         lacks.push(family.file("evlog"));
     }
@@ -116,10 +109,28 @@ pub(super) fn check(
         }
     }
     refuse_missed_rollback(advice, (checkpoint, own), find)?;
+    warnings.extend(warn_of_missing_addresses(family, &files, advice)?);
     Ok(Startable {
         checkpoint,
         warnings,
     })
+}
+
+/// The files are still exactly those that the worker had, so this is no reason to withhold them.
+fn warn_of_missing_addresses(
+    family: &Family,
+    files: &Path,
+    advice: &Advice,
+) -> Result<Option<String>, ClientError> {
+    let lacks = missing(family, files, &REQUIRED_OF_OTHERS)?;
+    let is_needed = advice.worker.worker.as_str() != INITIALIZER;
+    Ok((is_needed && !lacks.is_empty()).then(|| {
+        format!(
+            "replaying its journals does not create {}: only the initializer can start without \
+             such files",
+            lacks.join(", ")
+        )
+    }))
 }
 
 /// Refuses an event log that has the number of the initializer's newest checkpoint only from before a rollback. `own` is the
@@ -149,9 +160,9 @@ fn refuse_missed_rollback(
     Ok(())
 }
 
-fn missing(family: &Family, files: &Path, worker: &WorkerRef) -> Result<Vec<String>, ClientError> {
+fn missing(family: &Family, files: &Path, suffixes: &[&str]) -> Result<Vec<String>, ClientError> {
     let mut missing = Vec::new();
-    for suffix in required(worker) {
+    for suffix in suffixes {
         let name = family.file(suffix);
         let path = files.join(&name);
         if !fs::exists(&path).map_err(|e| ClientError::local("inspect", &path, e))? {

@@ -4,7 +4,7 @@
 use super::{
     Legacy,
     advice::restore_all,
-    check::required,
+    check::REQUIRED,
     family::Family,
     install::LOCAL_KEYS,
     peers::{self, Peer},
@@ -63,7 +63,9 @@ impl Legacy {
         // or a number may stand for two checkpoints, only a whole replay can tell, and say what is wrong.
         let newest = newest.and_then(|it| wire::checkpoint_id_from_pb(it.id).ok());
         let found = newest.map(|it| it.number);
-        let has_files = required(worker).all(|it| it == LOCAL_KEYS || recorded.has_file(it));
+        let has_files = REQUIRED
+            .iter()
+            .all(|it| *it == LOCAL_KEYS || recorded.has_file(it));
         let is_found = recorded.ids.is_some_and(|it| Some(it.complete) == found);
         let epoch = |id: Option<CheckpointId>| id.map(|it| it.rollback_epoch);
         let is_ambiguous = log_end.goes_back

@@ -385,8 +385,6 @@ async fn what_a_worker_could_not_start_from_is_not_put_into_place() {
     let shut_down = [started(), complete(1), removes.concat()].concat();
     let bad_log = [&log[..], b"\x09bad"].concat();
     let removed = removes.concat();
-    let initializers = ["local-topology", "workers", "tcp-control"]
-        .map(|suffix| write_at(0, &format!("{P}.{suffix}"), b"x"));
     let (choose, none) = ("choose an earlier checkpoint", "knows of no checkpoint");
     let table = [
         (
@@ -406,11 +404,6 @@ async fn what_a_worker_could_not_start_from_is_not_put_into_place() {
         ),
         (started(), b"".to_vec(), &["does not create", "evlog", none]),
         (started(), bad_log, &["malformed event log entry"]),
-        (
-            [initializers.concat(), complete(0), complete(1)].concat(),
-            log.clone(),
-            &["does not create", "tcp-data", choose],
-        ),
     ];
     for (ops, log, parts) in table {
         let (cluster, client) = cluster(&ops, &log).await;
