@@ -19,8 +19,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 const LAST_BYTES: usize = 4096;
 /// After a longer time without an answer, the servers may have been started again on old copies of their disks.
 const UNWATCHED_AFTER: Duration = Duration::from_millis(500);
-/// How many times as long as a comparison of all bytes the pause before the next one is, so that a slow reader costs little.
-const PAUSE_FACTOR: u32 = 50;
+/// How many bytes a second are read again for that reason, on average, so that a slow reader costs little.
+const COMPARED_BYTES_PER_SECOND: u64 = 4 << 20;
 
 /// The bytes that were returned. A cluster that went back, as to a backup, may have others under the same journal number.
 #[derive(Debug, Default)]
@@ -111,7 +111,10 @@ impl<'a> Follower<'a> {
                         return Ok(bytes);
                     }
                 }
-                Err(error) => self.wait_out(error)?,
+                Err(error) => {
+                    self.returned.is_in_doubt = true;
+                    self.wait_out(error)?;
+                }
             }
             self.reader = None;
             time::sleep(LOOK_EVERY).await;
@@ -137,6 +140,7 @@ impl<'a> Follower<'a> {
 
     /// Opens the journal where it was left, if it is still the same.
     async fn open(&mut self) -> Result<JournalReader, ClientError> {
+        let asked_at = Instant::now();
         let opened = self
             .client
             .read(self.journal, self.at, None, Floor::Linearizable);
@@ -161,7 +165,7 @@ impl<'a> Follower<'a> {
         {
             return Err(cut());
         }
-        (self.found, self.found_at) = (stat, Instant::now());
+        (self.found, self.found_at) = (stat, asked_at);
         Ok(reader)
     }
 
@@ -169,7 +173,7 @@ impl<'a> Follower<'a> {
     /// them. Folded bytes are left out.
     async fn has_returned_bytes(&mut self, now: &pb::JournalStat) -> Result<bool, ClientError> {
         let cluster = self.client.status().await?.cluster_id;
-        let (returned, began) = (&self.returned, Instant::now());
+        let returned = &self.returned;
         let wants_all = cluster != returned.cluster || returned.is_due();
         let own_from = Offset(now.folded.map_or(0, |folded| folded.own_from));
         let (from, wanted) = if wants_all && own_from <= returned.from {
@@ -199,8 +203,8 @@ impl<'a> Follower<'a> {
         self.returned.cluster = cluster;
         if wants_all {
             self.returned.is_in_doubt = false;
-            let pause = began.elapsed().saturating_mul(PAUSE_FACTOR);
-            self.returned.pause_until = (from < self.at).then(|| Instant::now() + pause);
+            let pause = Duration::from_secs(self.at.since(from) / COMPARED_BYTES_PER_SECOND);
+            self.returned.pause_until = Some(time::deadline(pause));
         }
         Ok(found == wanted)
     }
