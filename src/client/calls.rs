@@ -25,9 +25,10 @@ use crate::{
 /// How long the node may wait in each of the calls that [`Client::await_line`] makes.
 const AWAIT_SLICE: Duration = Duration::from_secs(5);
 
-/// Bounds of the silence after which a takeover regards a primary as dead. After an outage, a live one needs time to reconnect.
-const SILENCE_MIN: Duration = Duration::from_secs(3);
-const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// How long a takeover watches a primary whose lease has expired. After an outage, a live one needs time to reconnect.
+const SILENCE_MIN: Duration = Duration::from_secs(4);
+/// How long a takeover waits for the lease of a silent primary to expire.
+const LEASE_WAIT_MAX: Duration = Duration::from_secs(40);
 
 /// Calls a method of a gRPC stub with the message, according to the plan.
 macro_rules! unary {
@@ -155,7 +156,8 @@ impl Client {
 
     /// Takes a worker over like [`Client::takeover`], with a consent, or with the new incarnation's addresses.
     ///
-    /// If a worker of `run` has a primary, this first watches its lease for up to 10 s. A silent primary is fenced without consent.
+    /// If a worker of `run` has a primary, this first watches its lease. A silent primary whose lease expires within 40 s
+    /// is fenced without consent.
     ///
     /// # Errors
     /// As [`Client::takeover`].
@@ -185,20 +187,22 @@ impl Client {
                 Err(error) => error,
             };
             let Some(Rejected::ProgramRuns {
-                revision, lease_ms, ..
+                revision,
+                remaining_ms,
+                ..
             }) = error.rejected()
             else {
                 return Err(error);
             };
 
             // A primary that is alive renews its lease, which changes the revision.
-            if *first_revision.get_or_insert(*revision) != *revision
-                || error.effect() != Effect::None
-            {
+            let is_renewed = *first_revision.get_or_insert(*revision) != *revision;
+            let wait = silence + Duration::from_millis(*remaining_ms);
+            if is_renewed || wait > LEASE_WAIT_MAX || error.effect() != Effect::None {
                 return Err(error);
             }
             // Only the pauses count as silence, because no primary can renew in an outage.
-            if silence < Duration::from_millis(*lease_ms).clamp(SILENCE_MIN, SILENCE_MAX) {
+            if *remaining_ms > 0 || silence < SILENCE_MIN {
                 time::sleep(RENEW_EVERY).await;
                 silence += RENEW_EVERY;
             } else {

@@ -192,7 +192,7 @@ impl Client {
     }
 
     /// Says whether the job's workers are independent: none uses results of another. Each of such
-    /// workers can be restored at a checkpoint alone, and can join with any checkpoint id.
+    /// workers can be restored at a checkpoint alone.
     ///
     /// # Errors
     /// `Rejected` with `UnknownJob`; `Failed` without effect until all servers are upgraded; or as

@@ -318,7 +318,7 @@ pub enum Rejected {
     },
     /// A takeover lacks [`Consent::fence_primary`](super::Consent::fence_primary).
     #[error(
-        "the program of worker {worker} is running on {host:?}, and a takeover would kill it. \
+        "the program of worker {worker} is running on {host:?}, which holds its lease, and a takeover would kill it. \
          `dos-cluster restore --copy` gives its files and leaves it running. To kill it, give \
          --yes, or `consent.fence_primary` in a program"
     )]
@@ -329,8 +329,8 @@ pub enum Rejected {
         host: String,
         /// Changes whenever the primary renews its lease.
         revision: u64,
-        /// How long a renewal counts.
-        lease_ms: u64,
+        /// How much of the lease is left, by the servers' clocks.
+        remaining_ms: u64,
     },
     /// The job has a recovery line, but this worker has no part in it.
     #[error(
@@ -356,8 +356,8 @@ pub enum Rejected {
     #[error(
         "checkpoint {id} of worker {worker} is older than the job's recovery line {line}, which \
          was confirmed without this worker. Begin with {line} or a later id, and open all workers \
-         of a new job before its first checkpoint. If the workers do not depend on each other, run \
-         `dos-cluster job set {job} --independent`", job = .worker.job
+         of a new job before its first checkpoint. A worker that counts on its own needs a job of its \
+         own"
     )]
     CheckpointBeforeLine {
         /// The worker.
@@ -369,16 +369,15 @@ pub enum Rejected {
     },
     /// A rollback has discarded a checkpoint with this id, or has ended its rollback epoch.
     #[error(
-        "worker {worker} cannot use the id {id}: a rollback has discarded the checkpoints up to \
-         {newest}. Make sure that the worker was restored since, and go on with an id such as {next}"
+        "worker {worker} cannot use the id {id}: a rollback has discarded a checkpoint with that id, \
+         or writes that it may need. Make sure that the worker was restored since, and go on with an \
+         id such as {next}"
     )]
     CheckpointDiscarded {
         /// The worker.
         worker: WorkerRef,
         /// The id asked for.
         id: CheckpointId,
-        /// The newest discarded id.
-        newest: CheckpointId,
         /// An id that the worker may use.
         next: CheckpointId,
     },

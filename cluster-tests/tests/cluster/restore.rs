@@ -402,9 +402,17 @@ async fn an_interrupted_restore_of_a_removed_job_is_finished_by_the_next() {
     done(&["worker", "rm", "job/c", "--yes"]).await;
     for worker in ["job/a", "job/b"] {
         let epoch = done(&["worker", "open", worker]).await.stdout;
-        done(&["checkpoint", "commit", worker, "3", "--epoch", epoch.trim()]).await;
+        done(&[
+            "checkpoint",
+            "commit",
+            worker,
+            "9:3",
+            "--epoch",
+            epoch.trim(),
+        ])
+        .await;
     }
-    assert_eq!(restored().await, "job/a 0:3, job/b 0:3");
+    assert_eq!(restored().await, "job/a 9:3, job/b 9:3");
     cluster.finish().await;
 }
 

@@ -178,7 +178,7 @@ async fn a_worker_goes_back_without_the_others_only_if_they_are_independent() {
     let _ = dos(&cluster, "job set job --independent").await.done();
     let shown = dos(&cluster, "job show job -o json").await.done().json();
     assert_eq!(shown["independent"], true);
-    for command in alone.into_iter().chain([late]) {
+    for command in alone {
         let _ = dos(&cluster, command).await.done();
     }
     let line = dos(&cluster, "checkpoint line job -o json").await.done();

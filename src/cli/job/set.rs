@@ -69,7 +69,7 @@ pub(super) struct Set {
     #[arg(long, value_enum, conflicts_with = "defaults")]
     archive: Option<Archived>,
     /// The job's workers use no results of each other, so each may be restored at a checkpoint
-    /// alone, and may join with any checkpoint id
+    /// alone
     #[arg(long, value_name = "true|false", conflicts_with = "defaults")]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     independent: Option<bool>,

@@ -458,7 +458,7 @@ fn rejected_by_job() -> impl Strategy<Value = Rejected> {
                 worker: worker(),
                 host: "h".into(),
                 revision: one,
-                lease_ms: two,
+                remaining_ms: two,
             },
             Rejected::NotInLine { worker: worker() },
             Rejected::OfRemovedJob { worker: worker() },
@@ -470,8 +470,7 @@ fn rejected_by_job() -> impl Strategy<Value = Rejected> {
             Rejected::CheckpointDiscarded {
                 worker: worker(),
                 id,
-                newest: other,
-                next: id,
+                next: other,
             },
             Rejected::MayLackWrites {
                 worker: worker(),

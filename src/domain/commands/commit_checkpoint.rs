@@ -78,7 +78,8 @@ impl State {
             found: false,
         };
         let owner = worker.id;
-        if self.needs_consent() {
+        // The checkpoints of a worker of `run` are no part of the recovery line.
+        if self.needs_consent() && !self.leases.contains_key(&owner) {
             self.check_same_run(worker, &checkpoint, commit.is_complete)?;
             if commit.is_complete {
                 self.forget_survivor(owner, changes);

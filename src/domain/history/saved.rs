@@ -309,12 +309,12 @@ mod tests {
             };
             let state = format!("{number:40}");
             self.accept(&append(&opened, opened.tail.0, &state));
-            self.accept(&commit(
-                "j/a",
-                epoch,
-                number,
-                &[("x", opened.tail.0 + RECORD)],
-            ));
+            let mut commit = commit("j/a", epoch, number, &[("x", opened.tail.0 + RECORD)]);
+            let rollback = &self.bench.state.recovery(&job()).rollback;
+            if let (Command::CommitCheckpoint(it), Some(rollback)) = (&mut commit, rollback) {
+                it.id.rollback_epoch = rollback.rollback_epoch;
+            }
+            self.accept(&commit);
             self.states.insert(number, state);
         }
 

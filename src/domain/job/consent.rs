@@ -78,6 +78,7 @@ impl State {
         let Some((lease, holder)) = lease.and_then(|it| Some((it, it.holder.as_ref()?))) else {
             return Ok(());
         };
+        let silent_ms = takeover.at_unix_ms.saturating_sub(holder.seen_unix_ms);
         let is_allowed = match takeover.consent {
             // After an outage even a live primary is overdue, so the client watches the lease.
             Some(consent) => consent.fence_primary || holder.lease_ms == 0,
@@ -90,7 +91,7 @@ impl State {
                 worker: worker.name.clone(),
                 host: holder.host.clone(),
                 revision: lease.revision,
-                lease_ms: holder.lease_ms,
+                remaining_ms: holder.lease_ms.saturating_sub(silent_ms),
             }),
         }
     }

@@ -197,15 +197,12 @@ impl State {
         worker: &Worker,
         id: CheckpointId,
     ) -> Result<(), Rejected> {
-        let job = &worker.name.job;
-        match self.line_id(job) {
-            Some(line) if id < line && !self.recovery(job).is_independent => {
-                Err(Rejected::CheckpointBeforeLine {
-                    worker: worker.name.clone(),
-                    id,
-                    line,
-                })
-            }
+        match self.line_id(&worker.name.job) {
+            Some(line) if id < line => Err(Rejected::CheckpointBeforeLine {
+                worker: worker.name.clone(),
+                id,
+                line,
+            }),
             _ => Ok(()),
         }
     }
@@ -213,7 +210,7 @@ impl State {
     /// Whether a worker's checkpoint completes an older one than the line. A new worker that does
     /// so has been part of the job all along, and has only registered late. A returning one has not.
     ///
-    /// From version 18 on, only independent workers and Wallaroo's can make such a checkpoint.
+    /// From version 18 on, only Wallaroo's workers can make such a checkpoint.
     fn moves_line_back(&self, worker: &Worker, id: CheckpointId) -> bool {
         let job = &worker.name.job;
         let Some(line) = self.recovery(job).rosters.last().filter(|it| id < it.last) else {

@@ -3,7 +3,7 @@
 //! A publisher that was told such an id may wait for it at any later time. If the id came back, the
 //! wait would confirm work that the rollback has discarded.
 
-use super::{Recovery, discards::following, has, sorted};
+use super::{Recovery, Rollback, discards::following, has, sorted};
 use crate::{
     domain::{
         CheckpointId, JobName, Rejected, State, StoreChange, Worker, WorkerId, wire::message,
@@ -25,6 +25,16 @@ impl Recovery {
         self.spent.iter().filter(applies).map(|it| it.up_to).max()
     }
 
+    /// Whether the job's last rollback has fenced a worker, and nobody has taken it over since.
+    fn is_unrestored(&self, worker: &Worker) -> bool {
+        let fenced_at = worker.succession.log_index;
+        self.rollback.iter().any(|it| has(&it.workers, worker.id))
+            && self
+                .discards
+                .iter()
+                .any(|it| it.workers.is_empty() && it.log_index == fenced_at && fenced_at > 0)
+    }
+
     /// The rollback epochs in which ids are spent.
     pub(super) fn spent_epochs(&self) -> impl Iterator<Item = u64> {
         self.spent.iter().map(|it| it.up_to.rollback_epoch)
@@ -39,13 +49,15 @@ impl State {
         let job = &worker.name.job.clone();
         let recovery = self.recovery(job);
         let newest = worker.newest_checkpoint().filter(|it| !it.found);
-        let newest = newest.map(|it| it.id).filter(|_| self.needs_consent());
+        let counts = self.needs_consent() && !self.leases.contains_key(&id);
+        let newest = newest.map(|it| it.id).filter(|_| counts);
         let Some(up_to) = newest.filter(|_| newest > recovery.spent_up_to(id)) else {
             return;
         };
 
-        // An independent worker does not hold the slower ones up, nor does a removed one a new job.
-        let workers = match recovery.is_independent || !worker.is_in_roster() {
+        // An independent worker does not hold the slower ones up, nor does a removed job a new one.
+        let is_removed = !worker.is_in_roster() && recovery.removal_of(id).is_some();
+        let workers = match recovery.is_independent || is_removed {
             true => vec![id],
             false => Vec::new(),
         };
@@ -69,32 +81,33 @@ impl State {
     }
 
     /// Refuses a new checkpoint that has the id of a discarded one. After a rollback of the job, a
-    /// higher number is not enough: the worker may have missed the rollback, and left a gap.
+    /// higher number is not enough if the worker may have missed the rollback, and left a gap.
     pub(in crate::domain) fn check_not_spent(
         &self,
         worker: &Worker,
         id: CheckpointId,
     ) -> Result<(), Rejected> {
         let recovery = self.recovery(&worker.name.job);
-        let Some(newest) = recovery.spent_up_to(worker.id) else {
-            return Ok(());
+        let spent = recovery.spent_up_to(worker.id);
+        let may_have_missed = |rollback: &&Rollback| {
+            let is_first = worker.newest_checkpoint().map(|it| it.id) <= rollback.checkpoint;
+            id.rollback_epoch < rollback.rollback_epoch
+                && (rollback.checkpoint < spent || is_first && recovery.is_unrestored(worker))
         };
-        let next = match &recovery.rollback {
-            Some(it) if it.checkpoint < Some(newest) && id.rollback_epoch < it.rollback_epoch => {
-                let rollback_epoch = it.rollback_epoch;
-                following(newest).max(CheckpointId {
-                    rollback_epoch,
-                    ..id
-                })
-            }
-            _ if id <= newest => following(newest),
-            _ => return Ok(()),
+        let missed = recovery.rollback.as_ref().filter(may_have_missed);
+        if missed.is_none() && spent < Some(id) {
+            return Ok(());
+        }
+
+        let rollback_epoch = missed.map_or(id.rollback_epoch, |it| it.rollback_epoch);
+        let next = CheckpointId {
+            rollback_epoch,
+            ..id
         };
         Err(Rejected::CheckpointDiscarded {
             worker: worker.name.clone(),
             id,
-            newest,
-            next,
+            next: spent.map_or(next, |it| following(it).max(next)),
         })
     }
 }

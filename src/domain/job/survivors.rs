@@ -5,7 +5,7 @@
 //! names, which leaves no gap. A `JournaledDir` uploads its local journal in that way, and so keeps
 //! its epoch. Every other worker needs a new epoch, from a rollback, a takeover or an open.
 
-use super::{Discard, discards::following};
+use super::{Discard, discards::following, has};
 use crate::{
     domain::{
         CheckpointId, Epoch, JobName, JournalKind, OpenJournal, Rejected, State, StoreChange,
@@ -264,7 +264,9 @@ impl State {
         let job = &worker.name.job;
         let known = worker.newest_checkpoint().map(|it| it.id);
         let known = known.or(self.line_id(job));
-        let is_doubtful = match (&self.recovery(job).rollback, self.listed_survivor(worker)) {
+        let rollback = self.recovery(job).rollback.as_ref();
+        let rollback = rollback.filter(|it| has(&it.workers, worker.id));
+        let is_doubtful = match (rollback, self.listed_survivor(worker)) {
             (Some(rollback), _) => id.rollback_epoch < rollback.rollback_epoch,
             // The writer of an ops journal sends its files again if the cluster lacks some of them.
             (None, Some((restore, nth))) => covers_raw || !restore.survivors[nth].has_continued,

@@ -57,8 +57,8 @@ reasons! {
     DiscardsCheckpoints { job, after, newest },
     RolledBackAlone { worker, id },
     LacksDeletedWorkers { job, id, deleted },
-    ProgramRuns { worker, host, revision, lease_ms },
+    ProgramRuns { worker, host, revision, remaining_ms },
     CheckpointBeforeLine { worker, id, line },
-    CheckpointDiscarded { worker, id, newest, next },
+    CheckpointDiscarded { worker, id, next },
     MayLackWrites { worker, id, known },
 }

@@ -3,7 +3,7 @@
 use std::{path::Path, time::Duration};
 
 use dos_cluster::{
-    client::{ErrorKind, WorkerIdentity, restore::RestoreOptions},
+    client::{ErrorKind, Floor, WorkerIdentity, restore::RestoreOptions},
     domain::{Offset, Rejected},
 };
 use dos_cluster_tests::{cluster::SETTLE_WITHIN, eventually, phase};
@@ -123,7 +123,6 @@ async fn a_lost_rollback_is_repeated_and_earlier_incarnations_stay_fenced() {
         earlier.push(site.home.clone());
         site.home = site.restored("1", &first).await;
     }
-    site.number = 1;
     site.open().await;
     site.write("pages", 1000);
     site.dir.take().unwrap().close().await.unwrap();
@@ -136,7 +135,12 @@ async fn a_lost_rollback_is_repeated_and_earlier_incarnations_stay_fenced() {
         assert_eq!(fenced.kind(), ErrorKind::Rejected, "{fenced}");
     }
     site.checkpoint().await.unwrap();
-    site.restored("2", &site.files.clone()).await;
+    let listed = site
+        .client
+        .list_checkpoints(&site.journal.owner.job, None, Floor::Linearizable);
+    let kept = listed.await.unwrap().checkpoints.into_iter();
+    assert_eq!(Vec::from_iter(kept.map(|it| it.id.unwrap().number)), [1, 3]);
+    site.restored("3", &site.files.clone()).await;
 
     phase("an epoch that is ahead does not win against a restore since");
     site.dir = None;

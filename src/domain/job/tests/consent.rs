@@ -121,13 +121,19 @@ fn a_late_worker_cannot_move_the_line_back() {
         line: id("5"),
     };
     assert_eq!(it.try_make("b", id("1"), "log"), Err(late));
+    it.try_rollback(None, None).unwrap();
+    assert_eq!(it.bench.checkpoints("j/a"), [1, 2, 3, 4, 5]);
+}
 
-    // An independent worker can, but what was confirmed still needs consent.
-    assert!(it.change(0, Step::Independent(true)));
-    it.all_make(&["b"], "1");
-    assert_eq!(it.try_rollback(None, None), Err(discards("1", "5")));
-    let alone = it.try_takeover("a", RestorePoint::Line, None);
-    assert_eq!(alone, Err(discards("1", "5")));
+#[test]
+fn only_a_worker_that_was_restored_counts_on_after_a_rollback() {
+    let mut it = Job::at(&["a", "b"], 2);
+    it.write("a", "log", 1);
+    it.roll_back(|_| {});
+    it.open("a");
+    assert!(it.try_make("a", id("3"), "log").is_err());
+    it.try_takeover("b", RestorePoint::Line, None).unwrap();
+    it.all_make(&["b"], "3");
 }
 
 #[test]

@@ -345,6 +345,7 @@ fn a_discard_that_is_forgotten_confirms_nothing() {
     let mut it = Job::at(&["a"], 1);
     for number in 1..260 {
         it.roll_back(|_| {});
+        it.accept(&take_over("j/a", None, RestorePoint::Line));
         it.all_make(&["a"], &(2 * number + 1).to_string());
     }
     assert_eq!(
@@ -449,12 +450,11 @@ fn a_savepoint_outlasts_a_rotation_and_a_rollback() {
 
 #[test]
 fn a_returning_worker_neither_moves_the_line_back_nor_loses_its_old_state() {
-    let mut it = Job::at(&["a", "b"], 2);
+    let mut it = Job::before_consent(&["a", "b"], 2);
     it.retire("b");
     for id in ["3", "4"] {
         it.all_make(&["a"], id);
     }
-    assert!(it.change(0, Step::Independent(true)));
     it.all_make(&["b"], "3");
     assert_eq!(it.verdict("4"), Verdict::Confirmed);
     it.expire();
