@@ -57,6 +57,9 @@ def losses(owner: object, stubs: list[ast.stmt], prefix: str = "") -> Iterator[s
     for stub in stubs:
         if not isinstance(stub, ast.ClassDef | ast.FunctionDef):
             continue
+        # Such a class exists only for type checkers.
+        if isinstance(stub, ast.ClassDef) and stub.name.startswith("_"):
+            continue
         name, found = prefix + stub.name, getattr(owner, stub.name, None)
         if found is None:
             yield f"{name} is gone"

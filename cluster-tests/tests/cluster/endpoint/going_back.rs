@@ -166,8 +166,11 @@ async fn a_follower_never_continues_one_history_with_another() {
         let followed = follower.stdout.clone();
         follower.wrote(&followed, &printed).await;
         follower.signal(Signal::STOP);
+        // A follower regards only a gap of over half a second as time enough to reset the servers.
+        let gap = tokio::time::sleep(std::time::Duration::from_millis(600));
         earlier.put_back(&mut cluster).await;
         append(&other).await;
+        gap.await;
         follower.signal(Signal::CONT);
         let (code, said) = follower.ended().await;
         assert!(

@@ -172,14 +172,15 @@ async fn the_archive_follows_truncations_compactions_and_removals_and_heals() {
         .await,
         "1"
     );
-    for (line, next) in [("1:3", "2:4"), ("2:4", "3:5")] {
+    let mut line = "1:3".to_owned();
+    for number in [4, 5] {
         caught_up(&cluster).await;
         let said = restore_cluster(&mut cluster, &host).await;
         assert!(!said.contains("warning"), "{said}");
-        assert_eq!(
-            sh(&host, &format!("all; make {next} a b")).await,
-            format!("{line} {line}")
-        );
+        assert_eq!(sh(&host, "all").await, format!("{line} {line}"));
+        let rollback_epoch = sh(&host, "$BIN job rollback j -o json | jq .rollback_epoch").await;
+        line = format!("{rollback_epoch}:{number}");
+        sh(&host, &format!("make {line} a b")).await;
     }
     host.fails("$BIN checkpoint await j 0:333", 4, &["discarded"])
         .await;
