@@ -36,7 +36,7 @@ cp cluster-tests/s3-server "$results"
 set --
 [ ! -x "${DOS_TEST_SERVERS:-}/weed" ] || set -- --bind-ro="$DOS_TEST_SERVERS:/servers"
 [ ! -c /dev/fuse ] || cp "$(command -v fusermount3)" "$results"
-# The example unit has `from=host`, which needs an address other than loopback. The bridge leads nowhere.
+# With an address other than loopback, the example unit connects from there. The bridge leads nowhere.
 network='ip link set lo up; ip link add eth0 up type bridge; ip address add 192.0.2.1/32 dev eth0; exec "$@"'
 exit=0
 timeout --kill-after=30 300 unshare --net sh -ec "$network" sh \

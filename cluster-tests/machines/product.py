@@ -20,7 +20,7 @@ TO_BE_ROLLED_BACK = "to be rolled back"
 
 
 def deploy(rest: str = "-- /opt/shop/app", hosts: str = "root@n1,root@n2") -> str:
-    return f"dos-cluster deploy --ssh {hosts} --user shop shop/web --dir /srv/shop --publish 80=3000,from=host {rest}"
+    return f"dos-cluster deploy --ssh {hosts} --user shop shop/web --dir /srv/shop --publish 80=3000 {rest}"
 
 
 def expect(script: str, code: int, *words: str) -> str:

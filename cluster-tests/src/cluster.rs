@@ -77,6 +77,12 @@ impl ClusterOptions {
         self
     }
 
+    /// One node that also admits clients which run as other users.
+    #[must_use]
+    pub fn for_all_users() -> Self {
+        Self::new(1).with(&["--insecure"])
+    }
+
     /// Snapshots after every 4 MiB of log, so that a test soon has a purged log.
     #[must_use]
     pub fn that_purges_soon(nodes: usize) -> Self {

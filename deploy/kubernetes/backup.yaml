@@ -41,6 +41,8 @@ spec:
                 - |
                   [ -n "$BACKUP_URL" ] && [ -e "$DOS_CLUSTER_IDENTITY" ] ||
                     { echo 'no backup is made: create the Secrets dos-s3 and dos-backup, or suspend this CronJob' >&2; exit 78; }
+                  # Without a key, only a prefix that has unencrypted backups already is accepted.
+                  [ ! -e /run/key/backup.key ] || OPTIONS="--key-file /run/key/backup.key $OPTIONS"
                   trap 'kill $!; wait; exit 143' TERM
                   backup() { dos-cluster --timeout 1m backup "$@" "$BACKUP_URL" $OPTIONS & wait $!; }
                   backup create
@@ -59,10 +61,13 @@ spec:
                 limits: {memory: 1Gi}
               volumeMounts:
                 - {name: certs, mountPath: /run/certs, readOnly: true}
+                - {name: key, mountPath: /run/key, readOnly: true}
                 - {name: scratch, mountPath: /var/tmp}
           volumes:
             - name: certs
               secret: {secretName: dos-backup, defaultMode: 0440, optional: true}
+            - name: key
+              secret: {secretName: dos-backup-key, defaultMode: 0440, optional: true}
             # For the backup, and twice the largest worker.
             - name: scratch
               ephemeral:

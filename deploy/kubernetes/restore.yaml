@@ -32,6 +32,7 @@ spec:
                 - sh
                 - -c
                 - >-
+                  [ ! -e /run/key/backup.key ] || OPTIONS="--key-file /run/key/backup.key $OPTIONS";
                   exec dos-cluster --timeout 1m backup restore "$BACKUP_URL" ${BACKUP_NAME:+--backup "$BACKUP_NAME"}
                   --data-dir /var/lib/dos-cluster/data --retire-old-cluster $OPTIONS
               envFrom:
@@ -41,6 +42,9 @@ spec:
                 limits: {memory: 1Gi}
               volumeMounts:
                 - {name: data, mountPath: /var/lib/dos-cluster}
+                - {name: key, mountPath: /run/key, readOnly: true}
           volumes:
+            - name: key
+              secret: {secretName: dos-backup-key, defaultMode: 0440, optional: true}
             - name: data
               persistentVolumeClaim: {claimName: data-dos-0}

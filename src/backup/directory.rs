@@ -185,7 +185,7 @@ impl Fetch {
         let written = crashsafe::replace(&mark, begun.encode().as_bytes());
         written.map_err(|error| Failure::error(error.to_string()))?;
         let image = backup::image_dir(&self.dir);
-        fs::create_dir_all(&image).map_err(|error| cannot("create", &image, &error))?;
+        fs::create_private_dir_all(&image).map_err(|error| cannot("create", &image, &error))?;
         self.remove_others(&source)?;
         let total = source.image.files.iter().map(|file| file.bytes).sum();
         self.progress.set_total(total);

@@ -155,6 +155,28 @@ impl Place {
             .into())
     }
 
+    /// Whether it is a prefix in a bucket that has nothing of this kind yet without a key.
+    pub(crate) async fn is_new_prefix(&self, kind: Kind) -> Result<bool, Error> {
+        let has_any = match (self, kind) {
+            (Self::Directory(_), _) => return Ok(false),
+            (_, Kind::Backups) => self.has_plain_backups().await,
+            (_, Kind::Archive) => self.kinds().await.map(|it| !it.is_empty()),
+        };
+        match has_any {
+            Err(Error::Refused { code, .. }) if code == "NoSuchBucket" => Ok(true),
+            has_any => has_any.map(|it| !it),
+        }
+    }
+
+    /// The refusal to begin such a prefix. `flag` names a key.
+    pub(crate) fn lacks_key(&self, flag: &str) -> Failure {
+        Failure::usage(format!(
+            "{self} is a new prefix, and no key was given: whoever reads the bucket could read all data"
+        ))
+        .try_next(format!("`dos-cluster backup keygen backup.key`, and then add {flag} backup.key; keep a copy of that file"))
+        .try_next("add --no-encryption, if the bucket is protected well enough")
+    }
+
     /// The kind and the key of each folder of ours.
     async fn kinds(&self) -> Result<Vec<(Kind, String)>, Error> {
         let mut found = Vec::new();

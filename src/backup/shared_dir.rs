@@ -92,9 +92,10 @@ impl SharedDir {
     }
 
     pub(super) async fn put(&self, folder: Folder, name: &str, data: Bytes) -> Result<(), Error> {
-        let dir = self.path(folder);
+        let (root, dir) = (self.root.clone(), self.path(folder));
         self.call("write", dir.join(name), move |path| {
             create_folder(&dir)?;
+            make_private(&root, &dir)?;
             // Two leaders may write the same object.
             let temporary = dir.join(format!(".{:016x}.tmp", rng::u64()));
             let file = fs::open_or_create(&temporary)?;
@@ -210,11 +211,24 @@ fn create_folder(dir: &Path) -> io::Result<()> {
     let Some(parent) = dir.parent().filter(|_| !dir.exists()) else {
         return fs::finish_creation(dir);
     };
+    create_folder(parent)?;
     fs::create_dir_all_synced(dir)?;
     match (fs::metadata(dir)?.uid(), fs::metadata(parent)?) {
         (0, around) if around.uid() != 0 => fs::give_to(dir, around.uid(), around.gid()),
         _ => Ok(()),
     }
+}
+
+/// Closes the folders between `root` and `dir` to other users. A `root` with the setgid bit is shared with its group on purpose.
+fn make_private(root: &Path, dir: &Path) -> io::Result<()> {
+    const SETGID: u32 = 0o2000;
+    let allowed = if fs::metadata(root)?.mode() & SETGID == 0 {
+        0
+    } else {
+        0o070
+    };
+    let mut folders = dir.ancestors().take_while(|it| *it != root);
+    folders.try_for_each(|it| fs::restrict(it, allowed).map(drop))
 }
 
 fn if_there<T>(found: io::Result<T>) -> io::Result<Option<T>> {

@@ -25,7 +25,7 @@ use crate::{
 #[command(after_help = "\
 Examples:
   dos-cluster deploy --ssh root@n1,root@n2 --user shop shop/web --dir /srv/shop \\
-    --copy ./shop --env-file shop.env --publish 80=3000,from=host -- {app}/serve
+    --copy ./shop --env-file shop.env --publish 80=3000 -- {app}/serve
   dos-cluster deploy --ssh root@n1,root@n2 shop/web --rollback
   dos-cluster deploy --ssh root@n1,root@n2 shop/web --history
   dos-cluster deploy --ssh root@n1,root@n2 shop/web --rollback --to 3

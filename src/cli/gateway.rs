@@ -20,7 +20,7 @@ use crate::{
         net::{self, Dialer, TcpListener},
         tls::Role,
     },
-    gateway::{Gateway, client_options},
+    gateway::{Admission, Gateway, client_options},
     node::config::LegacyListen,
 };
 
@@ -37,7 +37,7 @@ Examples:
   dos-cluster gateway --endpoints n1:7420 --metrics-listen 127.0.0.1:7460
 
 Prints `listening on HOST:PORT` once it is ready; with port 0, that is the port chosen by the system.
-The protocol has no authentication: whoever reaches the port can write the journals of the job. SIGTERM and SIGINT stop the
+The protocol has no authentication, so the gateway admits only root and its own user and group. SIGTERM and SIGINT stop the
 gateway as soon as everything that it has received is durable.")]
 pub(super) struct GatewayCommand {
     /// Address for legacy workers; port 0 takes any free port
@@ -46,6 +46,9 @@ pub(super) struct GatewayCommand {
     /// Job that the legacy workers belong to
     #[arg(long, value_name = "JOB", default_value = "wallaroo")]
     job: JobName,
+    /// Let everybody who reaches the port read and write the job's journals: other machines, and other users of this one
+    #[arg(long)]
+    insecure: bool,
     /// Log filter: a level, or directives such as info,dos_cluster::gateway=debug
     #[arg(
         long,
@@ -85,10 +88,11 @@ impl GatewayCommand {
         raise_open_files();
         let stop = signals::stop_signal()?;
         let mut lifeline = self.until_stdin_closes.watch()?;
-        let listener = bind(&self.listen).await?;
+        let (listener, admission) = (bind(&self.listen).await?, Admission::of(self.insecure));
+        check_reach(&listener, &self.listen, admission)?;
         let metrics_listener = self.metrics.bind(context).await?;
         let gateway = start(
-            listener,
+            (listener, admission),
             &context.endpoints,
             context.dialer()?,
             self.job,
@@ -120,12 +124,15 @@ pub(super) fn raise_open_files() {
 }
 
 /// Binds the address of a node's gateway; returns `None` if it has none.
-pub(super) async fn bind_for_node(listen: &LegacyListen) -> Result<Option<TcpListener>, Failure> {
+pub(super) async fn bind_for_node(
+    listen: &LegacyListen,
+    admission: Admission,
+) -> Result<Option<TcpListener>, Failure> {
     let Some(address) = listen.address() else {
         return Ok(None);
     };
     match net::bind(address).await {
-        Ok(listener) => Ok(Some(listener)),
+        Ok(listener) => check_reach(&listener, address, admission).map(|()| Some(listener)),
         Err(error) if listen.given().is_none() && error.kind() == ErrorKind::AddrInUse => {
             tracing::info!(
                 address,
@@ -139,6 +146,19 @@ pub(super) async fn bind_for_node(listen: &LegacyListen) -> Result<Option<TcpLis
             "another --legacy-listen address, or --legacy-listen off",
         )),
     }
+}
+
+/// Refuses a port that other machines reach, unless everybody is to be admitted.
+fn check_reach(listener: &TcpListener, address: &str, admission: Admission) -> Result<(), Failure> {
+    if listener.is_loopback() || admission == Admission::Everybody {
+        return Ok(());
+    }
+    Err(Failure::usage(format!(
+        "refusing to serve legacy workers on {address}: their protocol has no authentication, so \
+         whoever reaches that address could read and write the job's journals"
+    ))
+    .try_next("`dos-cluster gateway` on each worker's host, where it listens on loopback")
+    .try_next("add --insecure, if you trust everybody on that network"))
 }
 
 async fn bind(address: &str) -> Result<TcpListener, Failure> {
@@ -163,7 +183,7 @@ fn cannot_listen(address: &str, error: &std::io::Error, next: &str) -> Failure {
 
 /// Starts to serve. With `ask_first`, also reports that the cluster does not answer before any worker has come.
 pub(super) fn start(
-    listener: TcpListener,
+    port: (TcpListener, Admission),
     endpoints: &[String],
     dialer: Dialer,
     job: JobName,
@@ -187,16 +207,10 @@ pub(super) fn start(
     let client = Client::with_dialer(client_options(endpoints.iter().cloned()), dialer);
     // Only an invalid endpoint can fail here.
     let client = client.map_err(|error| Failure::usage(error.to_string()))?;
-    let gateway = Gateway::start(listener, client, job.clone(), ask_first);
+    let gateway = Gateway::start(port, client, job.clone(), ask_first);
     let gateway =
         gateway.map_err(|error| Failure::error(format!("cannot serve legacy workers: {error}")))?;
     tracing::info!(legacy_address = %gateway.address(), %job, "serving legacy workers");
-    if gateway.is_exposed() {
-        tracing::warn!(
-            legacy_address = %gateway.address(),
-            "the legacy protocol has no authentication: whoever reaches this address can write any journal of the job"
-        );
-    }
     Ok(gateway)
 }
 

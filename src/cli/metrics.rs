@@ -2,7 +2,13 @@
 
 use std::net::SocketAddr;
 
-use axum::{Router, extract::State, http::header, routing::get};
+use axum::{
+    Router,
+    extract::{Request, State},
+    http::{StatusCode, header},
+    middleware,
+    routing::get,
+};
 use clap::Args;
 use prometheus_client::{encoding::text::encode, registry::Registry};
 
@@ -12,7 +18,7 @@ use crate::{
         net::{self, TcpListener},
         task::{self, JoinHandle},
     },
-    node::{METRICS_CONTENT_TYPE, config::HttpAuth},
+    node::{METRICS_CONTENT_TYPE, config::HttpAuth, foreign_name},
 };
 
 /// Where `/metrics` is served, if at all.
@@ -92,9 +98,14 @@ impl MetricsListener {
         let Some(listener) = self.0 else {
             return Serving(None);
         };
+        let mut metrics = get(answer::<F>);
+        // Another address is open to everybody on purpose, and under any name.
+        if listener.is_loopback() {
+            metrics = metrics.layer(middleware::map_request(refuse_foreign_name));
+        }
         let routes = Router::new()
             .route("/livez", get(async || "ok\n"))
-            .route("/metrics", get(answer::<F>))
+            .route("/metrics", metrics)
             .with_state(text)
             .merge(more);
         Serving(Some(task::spawn(async move {
@@ -102,6 +113,18 @@ impl MetricsListener {
                 tracing::error!(%error, "the metrics port stopped answering");
             }
         })))
+    }
+}
+
+async fn refuse_foreign_name(request: Request) -> Result<Request, (StatusCode, String)> {
+    match foreign_name(request.headers(), []) {
+        None => Ok(request),
+        Some(name) => Err((
+            StatusCode::FORBIDDEN,
+            format!(
+                "this port does not answer under the name {name:?}; a proxy must ask for localhost or an IP address\n"
+            ),
+        )),
     }
 }
 

@@ -17,10 +17,12 @@ use crate::{
         signals::Signals,
     },
     env::{fs, task},
+    gateway::Admission,
     node::{
         Fault, Node, NodeConfig,
         config::{ConfigFaults, ConfigLayer},
     },
+    quote::quoted,
     rehearsal::{self, Rehearse},
     storage::{StorageError, identity::begins_anew},
 };
@@ -78,7 +80,7 @@ impl Serve {
             ))
         });
         let config = self.node_config(ConfigLayer::from_environment(variables))?;
-        let (archive, archive_every) = (archive::upload::open(&config)?, config.archive_every);
+        let archive = archive::upload::open(&config)?;
         log::start(&self.log)?;
         abort_on_panic();
         task::waits::report();
@@ -88,22 +90,24 @@ impl Serve {
             lifeline: self.until_stdin_closes.watch()?,
         };
         tracing::info!(version = env!("CARGO_PKG_VERSION"), data_dir = %config.data_dir.display(), "starting");
-        let legacy = gateway::bind_for_node(&config.legacy_listen).await?;
-        let (listen, job) = (config.client_listen.clone(), config.legacy_job.clone());
-        let (data_dir, rehearse_every) = (config.data_dir.clone(), config.rehearse_every);
+        if let Some(archive) = &archive {
+            archive::upload::check_encryption(archive, &config).await?;
+        }
+        let admission = Admission::of(config.insecure);
+        let legacy = gateway::bind_for_node(&config.legacy_listen, admission).await?;
+        let (data_dir, job) = (&config.data_dir, config.legacy_job.clone());
         let node = tokio::select! {
-            started = Node::start(config) => started.map_err(|fault| fatal(&fault))?,
+            started = Node::start(config.clone()) => started.map_err(|fault| fatal(&fault))?,
             () = stop.next() => return Ok(Exit::Done),
         };
         node.set_dev(self.dev);
-        let endpoint = own_endpoint(&listen, node.client_address());
+        let endpoint = own_endpoint(&config.client_listen, node.client_address());
         if let Some(archive) = &archive {
             let client =
                 Client::with_dialer(ClientOptions::new([endpoint.clone()]), node.own_dialer())?;
-            let feed = node.archive_feed();
-            archive::upload::start(archive.clone(), archive_every, feed, client, &data_dir);
+            archive::upload::start(archive.clone(), &config, node.archive_feed(), client);
         }
-        if let Some(every) = rehearse_every {
+        if let Some(every) = config.rehearse_every {
             let rehearse = Rehearse {
                 endpoint: endpoint.clone(),
                 dir: data_dir.join("rehearsal"),
@@ -114,7 +118,15 @@ impl Serve {
             rehearsal::start(rehearse, node.own_dialer(), node.rehearsals())?;
         }
         let gateway = legacy
-            .map(|listener| gateway::start(listener, &[endpoint], node.own_dialer(), job, false))
+            .map(|listener| {
+                gateway::start(
+                    (listener, admission),
+                    &[endpoint],
+                    node.own_dialer(),
+                    job,
+                    false,
+                )
+            })
             .transpose()?;
         if let Some(gateway) = &gateway {
             node.show_metrics_beside(gateway.metrics());
@@ -135,7 +147,7 @@ impl Serve {
             second.next().await;
         })
         .await;
-        if ended.is_err() && begins_anew(&data_dir) {
+        if ended.is_err() && begins_anew(data_dir) {
             return Err(start_again());
         }
         ended
@@ -213,6 +225,20 @@ fn fatal(fault: &Fault) -> Failure {
             "cannot {operation} {}: {source}; check its owner and permissions",
             path.display()
         )),
+        Fault::Unprotected { is_http, host, .. } => {
+            let cure = match host.as_deref().map(quoted) {
+                Some(host) => format!(
+                    "`dos-cluster certs create --dir certs {host}`, once and with the names of all servers, and then add --certs certs/{host}"
+                ),
+                None => "--tls-mode require".to_owned(),
+            };
+            Failure::usage(fault.to_string())
+                .try_next(cure)
+                .try_next(match is_http {
+                    true => "add --http-auth none, to show the page and the metrics to everybody",
+                    false => "add --insecure (in a file: insecure = true), if you trust everybody on that network, or to upgrade a running cluster that has no TLS",
+                })
+        }
         Fault::Certificate(why) => Failure::usage(why),
         _ => Failure::error(fault.to_string()),
     }

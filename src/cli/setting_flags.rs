@@ -1,8 +1,11 @@
 //! The flags of `serve` that follow from the [settings](crate::node::config).
 
-use clap::{Arg, ArgMatches, Args, Command, Error, FromArgMatches};
+use clap::{Arg, ArgAction, ArgMatches, Args, Command, Error, FromArgMatches};
 
 use crate::node::config::{ConfigLayer, FLAGS, SETTINGS};
+
+/// The kind of value of a setting whose flag takes none.
+const SWITCH: &str = "BOOL";
 
 /// The settings that were given as flags.
 #[derive(Debug)]
@@ -11,16 +14,21 @@ pub(super) struct SettingFlags(pub(super) ConfigLayer);
 impl Args for SettingFlags {
     fn augment_args(command: Command) -> Command {
         command.args(FLAGS.iter().map(|(setting, value_name, default)| {
+            let flag = Arg::new(setting.key).long(&*setting.key.replace('_', "-").leak());
+            if *value_name == SWITCH {
+                return flag
+                    .action(ArgAction::Set)
+                    .num_args(0)
+                    .default_missing_value("true")
+                    .help(setting.meaning);
+            }
             // Only shown: as clap's own default it would beat the file and the environment.
             let default = default.map(|default| format!(" [default: {default}]"));
-            Arg::new(setting.key)
-                .long(&*setting.key.replace('_', "-").leak())
-                .value_name(*value_name)
-                .help(format!(
-                    "{}{}",
-                    setting.meaning,
-                    default.unwrap_or_default()
-                ))
+            flag.value_name(*value_name).help(format!(
+                "{}{}",
+                setting.meaning,
+                default.unwrap_or_default()
+            ))
         }))
     }
 
@@ -54,11 +62,12 @@ mod tests {
         let sample = std::fs::read_to_string(PATH).unwrap();
         let (head, _) = sample.split_once(REST).unwrap();
         let mut expected = format!("{head}{REST}");
-        for (setting, _, default) in FLAGS {
+        for (setting, kind, default) in FLAGS {
             let (_, example) = setting.allowed.rsplit_once("such as ").unwrap();
             let (meaning, value) = (setting.meaning, default.unwrap_or(example));
             if !head.contains(&format!("# {setting} = ")) {
-                expected += &format!("\n# {meaning}\n# {setting} = {value:?}\n");
+                let quote = if *kind == SWITCH { "" } else { "\"" };
+                expected += &format!("\n# {meaning}\n# {setting} = {quote}{value}{quote}\n");
             }
         }
         crate::cli::reference::assert_current(PATH, &expected);

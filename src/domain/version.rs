@@ -51,6 +51,8 @@ impl ClusterVersion {
     /// The servers discard confirmed data only with the request's consent, and confirm no checkpoint
     /// that mixes two runs of a job.
     pub const CONSENT: Self = Self(18);
+    /// A lease says how standbys reach the primary's published ports over TLS.
+    pub(crate) const FORWARDING_TLS: Self = Self(18);
     /// The newest that this program knows.
     pub const NEWEST: Self = Self::CONSENT;
 }

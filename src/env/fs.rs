@@ -20,6 +20,7 @@ pub use disk::{hard_link, remove_dir_all, remove_file};
 #[cfg(sim)]
 pub use super::linked::{hard_link, remove_dir_all, remove_file};
 
+pub(crate) use super::private::{open_or_create_private, restrict};
 pub(crate) use super::read_only::{move_tree, remove_tree};
 #[cfg(feature = "server")]
 pub(crate) use super::room::{inodes, name_shortage, take_quota_hit, taken_only_by};
@@ -138,7 +139,7 @@ pub fn create_private_dir_all(path: &Path) -> io::Result<()> {
 }
 
 /// Whether the file system does not offer an operation at all.
-fn is_unsupported(error: &io::Error) -> bool {
+pub(super) fn is_unsupported(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::InvalidInput | io::ErrorKind::Unsupported

@@ -24,6 +24,7 @@ pub mod limits;
 mod linked;
 pub mod net;
 pub(crate) mod observe;
+mod private;
 mod read_only;
 pub mod rng;
 #[cfg(feature = "server")]

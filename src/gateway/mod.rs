@@ -12,7 +12,7 @@
 //! received by the leader. A change of the leader is only a pause: requests wait until the cluster answers, and streams continue
 //! where they were.
 //!
-//! The protocol has no authentication: whoever reaches the port can write any journal of the job.
+//! The protocol has no authentication: whoever is [admitted](Admission) can read and write any journal of the job.
 
 mod append;
 mod budget;
@@ -32,7 +32,8 @@ use crate::{
     client::{Client, ClientOptions},
     domain::JobName,
     env::{
-        net::{Places, TcpListener},
+        net::{LocalUser, Places, TcpListener},
+        sync::Mutex,
         task::{self, JoinHandle, JoinSet},
         time,
     },
@@ -51,6 +52,9 @@ const ATTEMPT: Duration = Duration::from_secs(1);
 /// How long one attempt to connect may take.
 const CONNECT: Duration = Duration::from_millis(300);
 
+/// A refused worker connects again and again.
+const LOG_REFUSALS_EVERY: Duration = Duration::from_secs(10);
+
 /// Client options for a gateway: quick to try another node, slow to give up.
 #[must_use]
 pub fn client_options(endpoints: impl IntoIterator<Item = impl Into<String>>) -> ClientOptions {
@@ -59,6 +63,27 @@ pub fn client_options(endpoints: impl IntoIterator<Item = impl Into<String>>) ->
         attempt_timeout: ATTEMPT,
         connect_timeout: CONNECT,
         ..ClientOptions::new(endpoints)
+    }
+}
+
+/// Who may connect.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Admission {
+    /// Root, and the user and the group of this process.
+    OwnUsers,
+    /// Whoever reaches the port.
+    Everybody,
+}
+
+impl Admission {
+    /// What the flag `--insecure` means.
+    #[must_use]
+    pub fn of(is_insecure: bool) -> Self {
+        if is_insecure {
+            Self::Everybody
+        } else {
+            Self::OwnUsers
+        }
     }
 }
 
@@ -87,7 +112,7 @@ impl Gateway {
     /// # Errors
     /// When the listener's address cannot be read.
     pub fn start(
-        listener: TcpListener,
+        (listener, admission): (TcpListener, Admission),
         client: Client,
         job: JobName,
         ask_first: bool,
@@ -108,7 +133,7 @@ impl Gateway {
             metrics,
             stopping,
             watching: task::spawn(outage::watch(context.clone(), ask_first)),
-            accepting: task::spawn(accept(listener, context)),
+            accepting: task::spawn(accept(listener, admission, context)),
         })
     }
 
@@ -124,12 +149,6 @@ impl Gateway {
         self.metrics.registry()
     }
 
-    /// Whether other machines can reach it.
-    #[must_use]
-    pub fn is_exposed(&self) -> bool {
-        !self.address.ip().is_loopback()
-    }
-
     /// Accepts no more connections, finishes the current requests, commits what the streams have received, and ends, after
     /// `within` at the latest. Returns true if everything received was committed.
     pub async fn stop(mut self, within: Duration) -> bool {
@@ -139,9 +158,10 @@ impl Gateway {
 }
 
 /// Accepts connections until the gateway stops, then waits for the open ones.
-async fn accept(listener: TcpListener, context: GatewayContext) {
+async fn accept(listener: TcpListener, admission: Admission, context: GatewayContext) {
     let mut stops = context.stops.clone();
     let mut connections = JoinSet::new();
+    let refused_at = Arc::new(Mutex::new(None::<time::Instant>));
     loop {
         tokio::select! {
             socket = listener.accept() => {
@@ -149,11 +169,20 @@ async fn accept(listener: TcpListener, context: GatewayContext) {
                     tracing::debug!(%error, "a legacy connection was gone before it was served");
                     continue;
                 }
-                let open = context.metrics.connection();
-                let connection = Connection::new(socket, context.clone());
+                let user = (admission == Admission::OwnUsers).then(|| LocalUser::of(&socket));
+                let (context, refused_at) = (context.clone(), refused_at.clone());
                 connections.spawn(async move {
-                    connection.run().await;
-                    drop(open);
+                    if let Some(user) = user && let Some(why) = user.refusal().await {
+                        // The protocol has no way to tell the worker.
+                        let mut at = refused_at.lock();
+                        if at.is_none_or(|it| it.elapsed() >= LOG_REFUSALS_EVERY) {
+                            *at = Some(time::Instant::now());
+                            tracing::warn!("a legacy worker is refused: {why}");
+                        }
+                        return;
+                    }
+                    let _open = context.metrics.connection();
+                    Connection::new(socket, context).run().await;
                 });
             }
             Some(_) = connections.join_next() => {}

@@ -34,6 +34,8 @@ mod tasks;
 
 use std::{future::Future, path::PathBuf, sync::Arc, time::Duration};
 
+#[cfg(feature = "cli")]
+pub(crate) use access::foreign_name;
 pub use config::NodeConfig;
 use context::{ActiveNode, NodeContext, Phase};
 pub use disk::DiskLimits;
@@ -72,6 +74,20 @@ pub enum Fault {
         flag: &'static str,
         /// The system's error.
         source: std::io::Error,
+    },
+    /// Other machines would reach a port without TLS.
+    #[error(
+        "refusing to listen on {address} {}: whoever reaches that address could {}",
+        if .host.is_some() { "without certificates" } else { "with a --tls-mode that accepts plaintext" },
+        if *.is_http { "read the status page and the metrics" } else { "read and delete all data" }
+    )]
+    Unprotected {
+        /// The address.
+        address: String,
+        /// Whether the port serves only the status page and the metrics.
+        is_http: bool,
+        /// The name that a certificate of this node needs, if it has none.
+        host: Option<String>,
     },
     /// The group does not start from the stored log and state.
     #[error(transparent)]

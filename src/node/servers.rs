@@ -54,12 +54,14 @@ impl Listeners {
             peer: advertised(config.peer_advertise.as_ref(), &config.peer_listen, &peer),
             http: advertised(config.http_advertise.as_ref(), &config.http_listen, &http),
         };
-        let is_open = |port: &TcpListener| {
-            port.local_addr()
-                .is_ok_and(|bound| !bound.ip().is_loopback())
-        };
-        if [&client, &peer, &http].into_iter().any(is_open) {
-            access::warn_of_plaintext(config);
+        for (port, listener, address) in [
+            (Port::Client, &client, &config.client_listen),
+            (Port::Peer, &peer, &config.peer_listen),
+            (Port::Http, &http, &config.http_listen),
+        ] {
+            if !listener.is_loopback() {
+                access::check_open_port(config, port, address)?;
+            }
         }
         Ok(Self {
             client,

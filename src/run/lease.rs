@@ -60,12 +60,12 @@ impl Claim {
         }
     }
 
-    fn program(&self, stage: ProgramStage, addresses: Vec<String>) -> Report {
+    fn program(&self, stage: ProgramStage, ports: &pb::ProgramState) -> Report {
         Report::Program(pb::ProgramState {
             runner: self.runner.id,
             sequence: uptime().as_micros().try_into().unwrap_or(u64::MAX),
-            addresses,
             stage: stage.into(),
+            ..ports.clone()
         })
     }
 
@@ -270,10 +270,16 @@ impl Held {
             host.status.stage.subscribe(),
             ports.addresses(),
         );
+        let tls = ports.offered_tls();
         self.reporting.lock().spawn(async move {
             let servers = claim.client.addresses();
             let addresses = task::blocking(move || addresses(servers)).await;
-            report_program(claim, stage, addresses).await;
+            let ports = pb::ProgramState {
+                addresses,
+                tls,
+                ..Default::default()
+            };
+            report_program(claim, stage, ports).await;
         });
     }
 
@@ -294,8 +300,11 @@ impl Held {
             let mut reporting = std::mem::take(&mut *self.reporting.lock());
             reporting.shutdown().await;
 
-            self.report_end(self.claim.program(ProgramStage::Stable, Vec::new()))
-                .await;
+            self.report_end(
+                self.claim
+                    .program(ProgramStage::Stable, &pb::ProgramState::default()),
+            )
+            .await;
         }
     }
 
@@ -390,12 +399,12 @@ impl Held {
 async fn report_program(
     claim: Claim,
     mut stage: watch::Receiver<ProgramStage>,
-    addresses: Vec<String>,
+    ports: pb::ProgramState,
 ) {
     // A failure matters to standbys only until they have the addresses.
-    let mut warns = !addresses.is_empty();
+    let mut warns = !ports.addresses.is_empty();
     loop {
-        let program = claim.program(*stage.borrow_and_update(), addresses.clone());
+        let program = claim.program(*stage.borrow_and_update(), &ports);
         match claim.report(program).await {
             Ok(()) if stage.changed().await.is_ok() => warns = false,
             Ok(()) => return,

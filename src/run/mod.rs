@@ -80,7 +80,7 @@ pub(crate) use directory::export;
 pub(crate) use host::{Host, runner_name, whoami};
 pub(crate) use idle::Idlers;
 pub(crate) use kill::{KillCommand, PendingKill};
-pub(crate) use ports::{Ports, Publish};
+pub(crate) use ports::{HostTls, Ports, Publish};
 pub(crate) use program::{interpreter_of, missing_interpreter};
 pub(crate) use signals::Signals;
 pub(crate) use status::{Condition, Event, Status};

@@ -64,9 +64,9 @@ impl Formed {
         });
         if purpose == Purpose::Restore {
             self.advice.push(
-                "next: `deploy` each program again, with the same --ca-dir if you gave one, and \
-                 repeat any `certs revoke`, which an archive does not record. If the archive is \
-                 from before 0.5.0, also repeat any `job set`"
+                "next: `deploy` each program again, with the same --ca-dir if you gave one. If \
+                 the archive is from before 0.7.0, repeat any `certs revoke`; if it is from before \
+                 0.5.0, also repeat any `job set`"
                     .into(),
             );
         }

@@ -19,7 +19,7 @@ use crate::{
     console::{Failure, cannot},
     env::{
         net,
-        tls::{CA_FILE, CERTIFICATE_FILE, Certificate, KEY_FILE},
+        tls::{self, CA_FILE, CERTIFICATE_FILE, Certificate, KEY_FILE},
     },
     node::config::{ConfigLayer, NodeConfig},
 };
@@ -67,7 +67,17 @@ impl Server {
         let pem = machine.read(&format!("{CERTS}/{CERTIFICATE_FILE}")).await?;
         let certificate = pem.as_ref().and_then(|it| keyring.own(it));
         // A machine that has lost only its data may still have a certificate of a CA that was lost too.
-        if certificate.is_none() && (has_data || pem.is_some() && purpose != Purpose::Restore) {
+        if has_data && pem.is_none() {
+            problems.add(
+                &machine.name,
+                format!(
+                    "its server has no certificate in {CERTS}, and --ssh manages only clusters with TLS; \
+                     upgrade it by hand, with `insecure = true` in {SETTINGS} if it has no TLS, as upgrading.md says"
+                ),
+            );
+        } else if certificate.is_none()
+            && (has_data || pem.is_some() && purpose != Purpose::Restore)
+        {
             let (place, ca) = (if has_data { DATA } else { CERTS }, keyring.dir.display());
             problems.add(
                 &machine.name,
@@ -347,7 +357,16 @@ fn complete(
     }
     let text = lines.concat();
     let config = NodeConfig::from_layers([ConfigLayer::from_toml(Path::new(SETTINGS), &text)]);
-    Ok((text, config.map_err(|it| it.to_string())?))
+    let config = config.map_err(|it| it.to_string())?;
+    // The server would refuse to start.
+    let legacy = config.legacy_listen.given().filter(|_| !config.insecure);
+    if let Some(address) = legacy.filter(|it| !tls::is_loopback(tls::host_of(it))) {
+        return Err(format!(
+            "legacy_listen is {address}, where other machines need no certificate; run `dos-cluster gateway` \
+             on the workers' hosts instead, or add `insecure = true`"
+        ));
+    }
+    Ok((text, config))
 }
 
 #[cfg(test)]

@@ -38,12 +38,12 @@ def play() -> None:
 
     run("docker tag $(docker load --quiet --input images/dos-cluster.tar | sed 's/.*: //') dos-cluster")
     # The commands in the file's first lines. The image is built, and the test goes on.
-    head = Path("deploy/compose.yaml").read_text().splitlines()[:2]
-    up, init = (it[it.index("docker compose") :].removesuffix(", then") for it in head)
+    head = Path("deploy/compose.yaml").read_text().splitlines()
+    up, init = (it[it.index("docker compose") :].removesuffix(", then") for it in head[:2])
     run(up.replace("--build", "--detach"))
     run(init.replace(" exec ", " exec -T "))
     say("three servers run")
-    run("dos-cluster status; echo tea | dos-cluster journal append shop/w/log")
+    run(head[3].lstrip("# ") + "\ndos-cluster status; echo tea | dos-cluster journal append shop/w/log")
     (line,) = blocks("In a container", "run.md")
     assert len(run(line).splitlines()) == 1
     run("docker kill deploy_n3_1")

@@ -91,4 +91,6 @@ def with_damage(servers: list[Machine]) -> None:
     expect(f"{RESTORE} --nearest", 4, "another restore")
     await_archived(ARCHIVE, "fourth")
     lose_data(servers)
-    expect(f"{RESTORE} --nearest", 0, "warning: shop/mail", "shop/mail  restored as of")
+    # shop/web has gone on in a cluster without shop/mail, so the two have no common moment.
+    expect(f"{RESTORE} --nearest", 4, "different moments", "--independent")
+    expect(f"{RESTORE} --nearest --independent", 0, "warning: shop/mail", "shop/mail  restored as of")

@@ -30,7 +30,7 @@ def play() -> None:
         put(it, "/etc/shop/Caddyfile", with_pebble)
         put(it, "/opt/wiki.py", WIKI)
     sh(deploy().replace("80=3000", "8001=3000"))
-    sh("""dos-cluster deploy --ssh root@n1,root@n2 --user shop wiki/web --dir /srv/wiki --publish 8002=3001,from=host \
+    sh("""dos-cluster deploy --ssh root@n1,root@n2 --user shop wiki/web --dir /srv/wiki --publish 8002=3001 \
         --stateless -- gunicorn --pythonpath /opt --bind 127.0.0.1:3001 wiki""")
     if holder() is not n1:
         ask("worker switchover shop/web")

@@ -27,7 +27,7 @@ class Ports:
         return (
             f"serve --data-dir {data_dir} --listen {self.endpoint} --peer-listen {self.host}:{self.client + 1}"
             f" --http-listen {self.http} --legacy-listen off"
-        )
+        ) + ("" if self.host == LOOPBACK else " --insecure")
 
     def are_open(self) -> bool:
         """Tries the HTTP port, which a server opens last."""

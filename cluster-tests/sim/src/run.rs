@@ -149,6 +149,7 @@ pub async fn serve(plan: Plan, recorder: Shared, name: &'static str) -> turmoil:
         state_memory_bytes: 1 << 20,
         request_timeout: Duration::from_secs(5),
         legacy_listen: LegacyListen::Off,
+        insecure: true,
         ..NodeConfig::default()
     };
     let node = Node::start(config)

@@ -29,15 +29,7 @@ impl GatewayProcess {
     /// # Panics
     /// When it does not.
     pub async fn start(endpoints: &str) -> Self {
-        Self::start_at(endpoints, "127.0.0.1:0").await
-    }
-
-    /// The same, at a given address.
-    ///
-    /// # Panics
-    /// When it does not listen.
-    pub async fn start_at(endpoints: &str, address: &str) -> Self {
-        Self::start_with(endpoints, &["--listen", address]).await
+        Self::start_with(endpoints, &["--listen", "127.0.0.1:0"]).await
     }
 
     /// The same, with these flags.

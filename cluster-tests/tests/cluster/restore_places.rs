@@ -210,7 +210,7 @@ async fn a_long_history_that_was_folded_fits_a_small_disk() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_restores_into_its_own_directory_and_root_leaves_it_to_the_service() {
     const SERVICE: u32 = 1234;
-    let cluster = TestCluster::start(1).await;
+    let cluster = TestCluster::start_with(dos_cluster_tests::ClusterOptions::for_all_users()).await;
     append(&cluster, "job/w/w.journal", &write("f", 0, b"f")).await;
     let place = tempfile::tempdir().unwrap();
     with_mode(place.path(), 0o755); // root's, so the service may make nothing beside its directory
@@ -305,7 +305,7 @@ async fn each_file_is_synced_once_however_often_the_writes_take_turns() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_works_and_restores_on_a_fresh_file_system() {
-    let cluster = TestCluster::start(1).await;
+    let cluster = TestCluster::start_with(dos_cluster_tests::ClusterOptions::for_all_users()).await;
     let script = r#"
         exec 9<"$BIN"
         service() { setpriv --reuid 1234 --regid 1234 --clear-groups /proc/self/fd/9 "$@"; }

@@ -11,7 +11,7 @@ const SCRIPT: &str = r#"
     echo 'hosts: files dns' >nsswitch.conf; mount --bind nsswitch.conf /etc/nsswitch.conf
     mkfifo up; python3 $1 >up & read _ <up
     for n in 1 2 3; do
-        $0 serve --data-dir n$n --legacy-listen off --listen 0.0.0.0:${n}000 --peer-listen 0.0.0.0:${n}001 --http-listen 0.0.0.0:${n}002 \
+        $0 serve --data-dir n$n --insecure --legacy-listen off --listen 0.0.0.0:${n}000 --peer-listen 0.0.0.0:${n}001 --http-listen 0.0.0.0:${n}002 \
             --advertise n$n.test:${n}000 --advertise-peer n$n.test:${n}001 --advertise-http n$n.test:${n}002 2>log$n &
         eval pid$n=$!
     done

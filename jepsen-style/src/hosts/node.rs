@@ -253,6 +253,11 @@ impl Host {
         ]);
         command
             .arg("--scrub-every=2m")
+            .args(
+                super::certs::folder_of(&self.name)
+                    .is_none()
+                    .then_some("--insecure"),
+            )
             .args(crate::archive::flags(&node.log))
             .envs(node.planted_bug.iter().map(|bug| ("PLANTED_BUG", bug)))
             .envs(super::certs::folder_of(&self.name).map(|folder| ("DOS_CLUSTER_CERTS", folder)))

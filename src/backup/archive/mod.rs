@@ -9,7 +9,7 @@
 //! upload    the leader's work                     prune     removes what no kept state needs
 //! listing   which objects a state lacks           extent    the lists that bases are
 //! map       which files some records change       partial   restores only some paths
-//! compaction   shortens a state for a small disk
+//! compaction   shortens a state for a small disk  revocations   the revoked certificates
 //! job       settings, checkpoints and cuts; all other files are about the workers of `run`
 //! ```
 
@@ -28,6 +28,7 @@ mod partial;
 pub(crate) mod prune;
 mod reader;
 mod restore;
+mod revocations;
 mod search;
 mod survey;
 pub(crate) mod upload;

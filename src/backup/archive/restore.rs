@@ -411,6 +411,7 @@ impl Archive {
                 progress.set(done);
             }
         }
+        image.revoke(self.revocations().await?).await?;
         Ok(image.finish(old).await?)
     }
 }

@@ -30,11 +30,25 @@ pub(super) struct Archived(pub(super) BTreeSet<String>);
 #[error("the endpoint redirects the request to {0}, and dos-cluster follows no redirect")]
 pub(super) struct Redirect(String);
 
+/// Where a container gets its credentials, and the `Authorization` header that object_store can read only from a file.
+#[derive(Clone)]
+pub(super) struct TokenService {
+    pub(super) uri: http::Uri,
+    pub(super) token: Option<http::HeaderValue>,
+}
+
+impl std::fmt::Debug for TokenService {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("TokenService")
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Connector {
     /// The certificates of `AWS_CA_BUNDLE`.
     pub(super) roots: Vec<reqwest::Certificate>,
     pub(super) self_signed: Option<SelfSigned>,
+    pub(super) token_service: Option<TokenService>,
 }
 
 impl HttpConnector for Connector {
@@ -46,6 +60,7 @@ impl HttpConnector for Connector {
         Ok(HttpClient::new(Checked {
             usual: connection::client(connection::trusting(&self.roots, options), options)?,
             self_signed: self_signed.transpose()?,
+            token_service: self.token_service.clone(),
         }))
     }
 }
@@ -55,11 +70,22 @@ struct Checked {
     usual: HttpClient,
     /// A host, and the client for it.
     self_signed: Option<(String, HttpClient)>,
+    token_service: Option<TokenService>,
 }
 
 #[tonic::async_trait]
 impl HttpService for Checked {
-    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        if let Some(service) = self
+            .token_service
+            .as_ref()
+            .filter(|it| it.uri == *request.uri())
+        {
+            let headers = request.headers_mut();
+            headers.remove(header::AUTHORIZATION);
+            headers.extend(service.token.clone().map(|it| (header::AUTHORIZATION, it)));
+        }
+
         let uri = request.uri();
         let is_listing = uri.query().is_some_and(|it| it.contains("list-type=2"));
         // Requests for credentials come here too, and are not signed.

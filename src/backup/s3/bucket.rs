@@ -23,6 +23,7 @@ use super::{
     Address, Hash,
     answers::Archived,
     refusal::{COLD, Refusal},
+    role::Role,
     settings::Settings,
 };
 use crate::{
@@ -136,7 +137,15 @@ impl Bucket {
         };
         let timeout = timeout.min(Duration::from_hours(24));
         let builder = settings.builder(timeout)?.with_bucket_name(&address.bucket);
-        let builder = builder.with_retry(once);
+        let mut builder = builder.with_retry(once);
+        if !settings.has_keys() {
+            let store = builder
+                .clone()
+                .build()
+                .with_context(|| format!("cannot use {address}"));
+            let role = Role::new(store.map_err(Failure::from)?.credentials().clone());
+            builder = builder.with_credentials(Arc::new(role));
+        }
         // A bucket with Object Lock takes no upload without a checksum.
         let store = builder
             .clone()

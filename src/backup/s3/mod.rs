@@ -20,6 +20,7 @@ mod download;
 mod lock;
 mod prune;
 mod refusal;
+mod role;
 mod self_signed;
 mod settings;
 mod stored;

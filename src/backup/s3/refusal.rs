@@ -4,7 +4,7 @@ use std::{error::Error as StdError, io};
 
 use rustls::CertificateError;
 
-use super::answers::Redirect;
+use super::{answers::Redirect, role::NoToken};
 use crate::{
     backup::Error,
     console::{Exit, Failure},
@@ -52,6 +52,16 @@ impl From<object_store::Error> for Refusal {
             let found = text.split_once(from)?.1.split_once(to)?.0;
             Some(found.chars().take(MESSAGE_CHARS_MAX).collect::<String>())
         };
+        if causes(&error).iter().any(|it| it.is::<NoToken>()) {
+            // The service's own words might quote a token.
+            let why = between("status code: ", ":").map_or_else(
+                || without_answer(&error).message,
+                |it| format!("it answers {it}"),
+            );
+            return Failure::new(Exit::CannotConnect, format!("the token service gives no credentials: {why}"))
+                .try_next("check the role of this machine or container, or set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")
+                .into();
+        }
         let (status, code, said) = match (between("status code: ", ":"), between("(code: ", ")")) {
             (Some(status), _) => (status, between("<Code>", "<"), between("<Message>", "<")),
             (None, Some(code)) => ("for an object".to_owned(), Some(code), None),
@@ -192,7 +202,7 @@ fn meaning(status: u16, code: &str, message: &str) -> (Exit, Option<&'static str
     (Exit::Refused, Some(advice))
 }
 
-fn without_answer(error: &object_store::Error) -> Failure {
+fn causes(error: &object_store::Error) -> Vec<&(dyn StdError + 'static)> {
     // The source of an `io::Error` is that of what it wraps, which would be skipped.
     let causes =
         std::iter::successors(
@@ -205,7 +215,11 @@ fn without_answer(error: &object_store::Error) -> Failure {
                 None => cause.source(),
             },
         );
-    let causes: Vec<_> = causes.collect();
+    causes.collect()
+}
+
+fn without_answer(error: &object_store::Error) -> Failure {
+    let causes = causes(error);
     if let Some(error) = causes.iter().find_map(|cause| cause.downcast_ref()) {
         return untrusted(error);
     }

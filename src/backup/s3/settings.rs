@@ -7,7 +7,10 @@ use object_store::{
     aws::{AmazonS3Builder, AmazonS3ConfigKey},
 };
 
-use super::{answers::Connector, self_signed::SelfSigned};
+use super::{
+    answers::{Connector, TokenService},
+    self_signed::SelfSigned,
+};
 use crate::{
     backup::Error,
     console::{Failure, cannot},
@@ -18,6 +21,9 @@ const KEYS: [&str; 2] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
 /// In the order of their precedence.
 const ENDPOINTS: [&str; 3] = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
 const REGIONS: [&str; 2] = ["AWS_REGION", "AWS_DEFAULT_REGION"];
+const FULL_URI: &str = "AWS_CONTAINER_CREDENTIALS_FULL_URI";
+const TOKEN: &str = "AWS_CONTAINER_AUTHORIZATION_TOKEN";
+const TOKEN_FILE: &str = "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE";
 
 /// Variables that were checked.
 pub(super) struct Settings(BTreeMap<String, String>);
@@ -51,12 +57,28 @@ impl Settings {
         Ok(Self(variables))
     }
 
+    pub(super) fn has_keys(&self) -> bool {
+        self.0.contains_key(KEYS[0])
+    }
+
+    /// A container's token service whose token is in a variable, or that needs none.
+    fn token_service(&self) -> Option<TokenService> {
+        let uri = self
+            .0
+            .get(FULL_URI)
+            .filter(|_| !self.0.contains_key(TOKEN_FILE))?;
+        Some(TokenService {
+            uri: uri.parse().ok()?,
+            token: self.0.get(TOKEN).and_then(|it| it.parse().ok()),
+        })
+    }
+
     pub(super) fn builder(&self, timeout: Duration) -> Result<AmazonS3Builder, Failure> {
         let endpoint = ENDPOINTS.iter().find_map(|name| self.0.get(*name));
         let is_plaintext = endpoint.is_some_and(|url| url.starts_with("http://"));
         let options = ClientOptions::new()
             .with_allow_http(is_plaintext)
-            .with_no_system_certificates(is_plaintext && self.0.contains_key(KEYS[0]))
+            .with_no_system_certificates(is_plaintext && self.has_keys())
             // This includes the lookup of the name, which may take 5 s and more.
             .with_connect_timeout((timeout / 10 * 9).max(Duration::from_secs(5)))
             .with_timeout_disabled();
@@ -76,7 +98,18 @@ impl Settings {
         }
         let mut builder = AmazonS3Builder::new()
             .with_client_options(options)
-            .with_http_connector(Connector { roots, self_signed });
+            .with_http_connector(Connector {
+                roots,
+                self_signed,
+                token_service: self.token_service(),
+            });
+        if self.token_service().is_some() {
+            // Without a token file, object_store would take the machine's role instead.
+            builder = builder.with_config(
+                AmazonS3ConfigKey::ContainerAuthorizationTokenFile,
+                "/dev/null",
+            );
+        }
         for (name, value) in &self.0 {
             if let Ok(key) = name.to_ascii_lowercase().parse::<AmazonS3ConfigKey>() {
                 builder = builder.with_config(key, value);
@@ -106,6 +139,16 @@ fn check(name: &str, value: &str) -> Result<(), &'static str> {
         if !has_scheme || !parses || value.contains(['@', '?', '#']) {
             return Err("must be a URL such as https://s3.example:9000");
         }
+    }
+    if name == FULL_URI
+        && !value
+            .parse::<http::Uri>()
+            .is_ok_and(|it| it.scheme().is_some())
+    {
+        return Err("must be a URL such as http://127.0.0.1:9911/credentials");
+    }
+    if name == TOKEN && value.parse::<http::HeaderValue>().is_err() {
+        return Err("must be one line");
     }
     if REGIONS.contains(&name) && !super::address::is_label(value) {
         return Err("must be a region such as eu-central-1");

@@ -35,8 +35,8 @@ use summary::{Restored, Summary};
 #[command(after_help = "\
 Examples:
   dos-cluster backup create /backups/monday
-  dos-cluster backup create s3://backups/prod
-  dos-cluster backup verify s3://backups/prod --restore
+  dos-cluster backup create s3://backups/prod --key-file backup.key
+  dos-cluster backup verify s3://backups/prod --key-file backup.key --restore
   dos-cluster backup restore /backups/monday --data-dir /var/lib/dos-cluster
 
 A backup holds all journals, checkpoints and epochs as of one moment. To get back a worker's current files use `dos-cluster restore`,
@@ -67,16 +67,19 @@ enum Verb {
     #[command(after_help = "\
 Examples:
   dos-cluster backup create /backups/monday
-  dos-cluster --endpoints n1:7420 backup create s3://backups/prod
+  dos-cluster --endpoints n1:7420 backup create s3://backups/prod --key-file backup.key
 
 The backup has everything that was acknowledged before it began. Appends continue meanwhile. If
 it is interrupted, or the disk is full, the same command resumes where it stopped. A directory
 holds one backup, which is read once more before it is complete. A prefix in a bucket holds many,
-and only data that it lacks is uploaded.")]
+and only data that it lacks is uploaded. A new prefix needs --key-file or --no-encryption.")]
     Create {
         /// s3://BUCKET/PREFIX, or a directory: new, empty, or that of an interrupted backup
         #[arg(value_name = "TARGET", value_parser = location())]
         target: Location,
+        /// Begin a new prefix in a bucket without --key-file, so that whoever reads the bucket reads all data
+        #[arg(long)]
+        no_encryption: bool,
     },
     /// Read every byte of a backup, and compare it with its checksums; exit code 6 if it is corrupt
     #[command(after_help = "\
@@ -135,7 +138,7 @@ With --to no cluster is needed, and nobody is fenced.
 The node that starts from --data-dir is the only member of a new cluster; the others join it with empty directories. Workers keep
 the epochs that they had at the time of the backup. One whose own files are intact sends what the backup lacks when it is restarted.
 After a restore from an archive to a time or a savepoint, it keeps those changes to itself and refuses to go on.
-Revocations of certificates made after the backup are forgotten.
+An archive gives the newest revocations of certificates. A full backup lacks those that were made after it.
 
 Without --retire-old-cluster the cluster of the backup is left alone, so that a backup can be opened beside it. If its members come
 back there are two clusters, and clients that have endpoints of both refuse to work.")]
@@ -325,7 +328,10 @@ impl Verb {
         let context = opener.context;
         match self {
             Verb::Keygen { file } => keygen(context, &file)?,
-            Verb::Create { target } => Box::pin(create(&opener, target)).await?,
+            Verb::Create {
+                target,
+                no_encryption,
+            } => Box::pin(create(&opener, target, no_encryption)).await?,
             Verb::Verify { from, restore } => match from.find(&opener).await? {
                 (Found::Archive(archive), scratch) => {
                     until_signal(Box::pin(archive.verify(&scratch))).await?
@@ -453,7 +459,7 @@ async fn restore_cluster(
     summary.show(opener.context)
 }
 
-async fn create(opener: &Opener<'_>, target: Location) -> Result<(), Failure> {
+async fn create(opener: &Opener<'_>, target: Location, may_be_plain: bool) -> Result<(), Failure> {
     let context = opener.context;
     let (source, uploaded_bytes) = match opener.open(target, Some(Kind::Backups)).await? {
         Opened::Directory(dir) => {
@@ -461,6 +467,10 @@ async fn create(opener: &Opener<'_>, target: Location) -> Result<(), Failure> {
             (Source::Directory(dir, manifest), None)
         }
         Opened::Bucket(bucket) => {
+            let place = Place::Bucket(bucket.clone().into());
+            if opener.key.is_none() && !may_be_plain && place.is_new_prefix(Kind::Backups).await? {
+                return Err(place.lacks_key("--key-file"));
+            }
             let (stored, uploaded) = s3::create(context, &bucket).await?;
             (Source::Bucket(bucket.into(), stored), Some(uploaded))
         }

@@ -85,9 +85,6 @@ impl Restored {
             )
         });
         context.output.talk(
-            "note: revocations of certificates made after the backup, and with an archive all of them, are forgotten: repeat them with `dos-cluster certs revoke`",
-        );
-        context.output.talk(
             "next: start the server, then admit the others, which start with empty directories: dos-cluster join HOST:PORT\n\
              then restart the workers in their own directories, and restore only those whose directory is gone;\n\
              workers with checkpoints that depend on each other need `dos-cluster job rollback` instead",
@@ -142,6 +139,9 @@ impl Summary {
     pub(super) fn show(&self, context: &Context) -> Result<(), Failure> {
         context.output.show(self, Self::text)?;
         if let Some(restored) = &self.restored {
+            context.output.talk(
+                "note: a full backup lacks the revocations of certificates that were made after it: repeat them with `dos-cluster certs revoke`",
+            );
             restored.advise(context);
         }
 

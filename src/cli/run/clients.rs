@@ -11,7 +11,7 @@ use crate::{
     domain::{WorkerRef, limits::PUBLISHED_PORTS_MAX},
     env::net,
     node::config::HttpAuth,
-    run::{Check, Ports, Publish, Status, Variables},
+    run::{Check, HostTls, Ports, Publish, Status, Variables},
 };
 
 #[derive(Debug, Args)]
@@ -20,9 +20,9 @@ pub(super) struct Clients {
     ///
     /// Such as `[::]:80=3000` for IPv4 and IPv6, or 80=3000 for 0.0.0.0:80=127.0.0.1:3000. Each
     /// response is held back until the program's earlier writes are durable, unless you append
-    /// ,gate=off. With ,from=host connections reach the program from a non-loopback address, so it
-    /// does not mistake clients for local ones. With ,proxy=v2 it gets their addresses by the PROXY
-    /// protocol.
+    /// ,gate=off. Unless PUBLIC is a loopback address, connections reach the program from another
+    /// address of its host (,from=host), so it does not mistake clients for local ones; ,from=loopback
+    /// turns that off. With ,proxy=v2 it gets their addresses by the PROXY protocol instead.
     #[arg(long, value_name = "PUBLIC=LOCAL", help_heading = "Ports")]
     pub(super) publish: Vec<Publish>,
     /// What waits until the program's synced writes are durable in the cluster
@@ -145,7 +145,12 @@ impl Clients {
     }
 
     /// Binds the published ports, before anything is asked of the cluster.
-    pub(super) async fn publish(&self, status: &Arc<Status>) -> Result<Ports, Failure> {
+    pub(super) async fn publish(
+        &self,
+        context: &Context,
+        worker: &WorkerRef,
+        status: &Arc<Status>,
+    ) -> Result<Ports, Failure> {
         self.check_ports()?;
         let mut listeners = Vec::new();
         for publish in &self.publish {
@@ -158,7 +163,6 @@ impl Clients {
                 .publish
                 .iter()
                 .any(|it| it.public.is_ipv4() && it.public.port() == public.port());
-            publish.warning().inspect(|text| tracing::warn!("{text}"));
             listeners.push((
                 *publish,
                 net::bind_families(public, !has_ipv4_twin)
@@ -166,8 +170,16 @@ impl Clients {
                     .map_err(cannot)?,
             ));
         }
+        let credentials = context
+            .dialer()?
+            .credentials
+            .filter(|_| !listeners.is_empty());
+        let tls = credentials
+            .map(|it| HostTls::new(it, worker.clone()))
+            .transpose()?;
         Ok(Ports::open(
             listeners,
+            tls,
             self.advertise.clone(),
             self.publish_wait,
             status.clone(),

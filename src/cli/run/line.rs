@@ -170,12 +170,6 @@ impl RunFlags {
                 .any(|it| it < 1024),
             dir: dir.into(),
             workdir,
-            warnings: run
-                .clients
-                .publish
-                .iter()
-                .filter_map(Publish::warning)
-                .collect(),
             imports: run.import,
             needs_ipv4: run.clients.publish.iter().any(Publish::needs_ipv4),
             published,

@@ -47,7 +47,7 @@ Examples:
   dos-cluster run --job shop --worker db --dir /srv/shop -- python app.py
   dos-cluster run shop/db --dir /srv/shop --import -- python app.py
   dos-cluster run --job shop --worker db --dir /srv/shop --standby \\
-    --publish 80=3000,from=host -- ./app
+    --publish 80=3000 -- ./app
 
 Restores the files if this host lacks them, mounts them at DIR with FUSE, and starts the program. An fsync there returns once a
 majority of the servers has everything written before it. Signals are passed on. When the program exits, what it left running gets
@@ -334,7 +334,7 @@ impl Run {
             signals::survive_file_size_limit()?;
             let status = Arc::new(Status::new(reporter(context, worker.clone())));
             let _http = self.clients.serve_http(context, &worker, &status).await?;
-            let ports = self.clients.publish(&status).await?;
+            let ports = self.clients.publish(context, &worker, &status).await?;
             let host = Host {
                 client: context.client()?,
                 renewals: (context.client()?, renewals.handle().clone()),

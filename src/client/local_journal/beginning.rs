@@ -266,7 +266,7 @@ impl Beginning {
         let append = || {
             // IMPORTANT: this file tells a reader that the list may end within a record.
             fs::open_or_create(&unfinished)?;
-            let file = fs::open_or_create(&path)?;
+            let file = fs::open_or_create_private(&path)?;
             fs::write_all_at(&file, &added, file.metadata()?.len())?;
             file.sync_data()?;
             fs::write_all_at(&file, &first, 0)?;

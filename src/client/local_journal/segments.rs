@@ -50,7 +50,7 @@ impl Segments {
     /// Opens a journal in `directory`; creates an empty one if there is none.
     pub(in crate::client) fn open(directory: &Path, name: &JournalName) -> io::Result<Self> {
         let first = directory.join(name.as_str());
-        let file = fs::open_or_create(&first)?;
+        let file = fs::open_or_create_private(&first)?;
         let state = State {
             first_end: file.metadata()?.len().max(SEGMENT_BYTES),
             open: Some((0, Arc::new(file))),
@@ -211,7 +211,7 @@ impl Segments {
         let file = match OpenOptions::new().read(true).write(true).open(&path) {
             Err(error) if create && base > 0 && error.kind() == io::ErrorKind::NotFound => {
                 fs::create_dir_all(&self.later)?;
-                fs::open_or_create(&path)
+                fs::open_or_create_private(&path)
             }
             opened => opened,
         };

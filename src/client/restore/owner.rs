@@ -31,7 +31,7 @@ impl Owner {
     }
 
     /// Gives a directory with all its content to this owner, without following links. Only root can do that; files of other users
-    /// stay as they are. With `keeps_groups`, so do other groups than root's.
+    /// stay as they are. With `keeps_groups`, so do other groups than root's, and root's where another group would gain access.
     pub(super) fn give_tree(self, root: &Path, keeps_groups: bool) -> Result<(), ClientError> {
         let mut left = vec![root.to_owned()];
         while let Some(path) = left.pop() {
@@ -39,6 +39,7 @@ impl Owner {
                 fs::symlink_metadata(&path).map_err(|e| ClientError::local("inspect", &path, e))?;
             let group = match found.gid() {
                 own @ 1.. if keeps_groups => own,
+                0 if keeps_groups && found.mode() >> 3 & !found.mode() & 7 != 0 => 0,
                 _ => self.group,
             };
             Self { group, ..self }.give(&path)?;
@@ -93,6 +94,28 @@ pub(super) fn give_permissions(
 ) -> Result<(), ClientError> {
     copy_permissions(old, new, keeps_acls)
         .map_err(|e| ClientError::local("change the mode of", new, e))
+}
+
+/// Closes restored files to other users, because their journal has no modes. A file that replaces one in `old` may be as open as that.
+pub(super) fn make_private(files: &Path, old: &Path) -> Result<(), ClientError> {
+    let mut left = vec![PathBuf::new()];
+    while let Some(parent) = left.pop() {
+        let directory = files.join(&parent);
+        for name in
+            fs::list_dir(&directory).map_err(|e| ClientError::local("list", &directory, e))?
+        {
+            let (path, twin) = (directory.join(&name), old.join(&parent).join(&name));
+            let twin = fs::symlink_metadata(twin)
+                .ok()
+                .filter(|it| !it.is_symlink());
+            fs::restrict(&path, twin.map_or(0, |it| it.mode()))
+                .map_err(|e| ClientError::local("change the mode of", &path, e))?;
+            if fs::symlink_metadata(&path).is_ok_and(|it| it.is_dir()) {
+                left.push(parent.join(name));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Directories that a restore has created for its target. Whatever is empty of them is removed again, unless they are kept.

@@ -72,7 +72,7 @@ impl Job {
 
         let directory = report.directory;
         task::blocking(move || {
-            scan::apply_attributes(&directory)?;
+            scan::apply_attributes(&directory, None)?;
             let list = directory.join(removed_journals::FILE);
             fs::unless_missing(fs::remove_unsynced(&list))
                 .map_err(|error| ClientError::local("remove", list, error))

@@ -242,8 +242,9 @@ impl Job {
         let options = JournaledDirOptions::default();
         let files = JournaledDir::open(&self.client, worker, directory, options).await?;
 
-        let restored = directory.to_owned();
-        let attributes = task::blocking(move || scan::apply_attributes(&restored)).await?;
+        let (restored, is_scanned) = (directory.to_owned(), Some(excludes.is_some()));
+        let attributes =
+            task::blocking(move || scan::apply_attributes(&restored, is_scanned)).await?;
         if let Some(excludes) = excludes {
             files.begin_scans(excludes, attributes).await?;
         }

@@ -1,9 +1,11 @@
 //! Records what the hosts of `run` say about their local copies and their programs, and the stages of a switchover.
 
+use prost::Message;
+
 use super::{Decision, set_endpoint::bounded};
 use crate::{
     domain::{
-        Rejected, State, StoreChange, WorkerRef,
+        ClusterVersion, Rejected, State, StoreChange, WorkerRef,
         lease::Lease,
         limits::PUBLISHED_PORTS_MAX,
         wire::{CodecError, Field, required},
@@ -38,7 +40,7 @@ impl State {
         let worker = self.worker(&report.worker)?;
         let (id, epoch) = (worker.id, worker.epoch.0);
         if let Some(mut lease) = self.lease_or_new(worker, is_offer) {
-            report.apply_to(&mut lease);
+            report.apply_to(&mut lease, self.version());
             lease.record_report(&report.report, epoch, report.at_unix_ms);
             self.put_lease(id, lease);
             changes.push(StoreChange::Worker(id));
@@ -48,7 +50,7 @@ impl State {
 }
 
 impl ReportCopy {
-    fn apply_to(&self, lease: &mut Lease) {
+    fn apply_to(&self, lease: &mut Lease, version: ClusterVersion) {
         lease.drop_silent(self.at_unix_ms);
         let holder = lease.holder.as_ref().map(|it| it.id);
         let (copies, host) = (lease.copies.get_or_insert_default(), bounded(&self.host));
@@ -70,7 +72,7 @@ impl ReportCopy {
             }
             Report::ExpectsStandby(expects) => copies.expects_standby = *expects,
             Report::Program(program) if holder == Some(program.runner) => {
-                note_program(copies, program)
+                note_program(copies, program, version)
             }
             Report::Program(_) => {}
             Report::Failed(failure) => {
@@ -98,14 +100,21 @@ impl ReportCopy {
     }
 }
 
-fn note_program(copies: &mut pb::Copies, program: &pb::ProgramState) {
+/// A certificate and a key take less than half of this.
+const TLS_BYTES_MAX: usize = 1024;
+
+fn note_program(copies: &mut pb::Copies, program: &pb::ProgramState, version: ClusterVersion) {
     let is_late =
         |last: &pb::ProgramState| last.runner == program.runner && last.sequence > program.sequence;
     if copies.program.as_ref().is_some_and(is_late) {
         return;
     }
     let addresses = program.addresses.iter().take(PUBLISHED_PORTS_MAX);
+    let is_kept = |it: &pb::ForwardingTls| {
+        version >= ClusterVersion::FORWARDING_TLS && it.encoded_len() <= TLS_BYTES_MAX
+    };
     copies.program = Some(pb::ProgramState {
+        tls: program.tls.clone().filter(is_kept),
         addresses: addresses.map(|it| bounded(it)).collect(),
         ..*program
     });
@@ -277,6 +286,7 @@ mod tests {
         };
         let stable = |runner, sequence| {
             Report::Program(pb::ProgramState {
+                tls: None,
                 runner,
                 sequence,
                 addresses: Vec::new(),

@@ -18,7 +18,7 @@ pub struct RevokeCertificate {
 }
 
 impl State {
-    pub(in crate::domain) fn revoke_certificate(
+    pub(crate) fn revoke_certificate(
         &mut self,
         revoke: &RevokeCertificate,
         changes: &mut Vec<StoreChange>,

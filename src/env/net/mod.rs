@@ -10,6 +10,8 @@ mod dns;
 mod flight;
 #[cfg(feature = "cli")]
 mod foreign;
+#[cfg(feature = "server")]
+mod local_user;
 mod places;
 #[cfg(feature = "cli")]
 mod routes;
@@ -40,6 +42,8 @@ pub use dns::known_names;
 pub(crate) use flight::Flight;
 #[cfg(feature = "cli")]
 pub(crate) use foreign::watch_transfer;
+#[cfg(feature = "server")]
+pub(crate) use local_user::LocalUser;
 pub use places::Places;
 #[cfg(feature = "cli")]
 pub(crate) use routes::{is_on_this_machine, source_towards};
@@ -85,6 +89,13 @@ impl TcpListener {
     /// The address it listens on.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.inner.local_addr()
+    }
+
+    /// Whether only this machine reaches it.
+    #[must_use]
+    pub fn is_loopback(&self) -> bool {
+        self.local_addr()
+            .is_ok_and(|it| it.ip().to_canonical().is_loopback())
     }
 
     /// Closes connections for which `places` has none left as soon as they are made.

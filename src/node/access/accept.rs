@@ -9,7 +9,7 @@ use tokio_rustls::TlsAcceptor;
 use super::{Port, follow_state, strangers::Strangers};
 use crate::{
     env::{
-        net::{Connection, Places, Socket, TcpListener, Transport},
+        net::{Connection, LocalUser, Places, Socket, TcpListener, Transport},
         task::JoinSet,
         time::{self, Instant},
         tls::{self, Cut, Peer, Protocol, Role},
@@ -33,7 +33,10 @@ pub(in crate::node) fn connections(
         Port::Peer => Places::few("members"),
         Port::Http => Places::few("HTTP"),
     };
-    if context.security.credentials.is_none() {
+    let is_plain = context.security.credentials.is_none();
+    // The HTTP port gives no access to data, and Prometheus has a user of its own.
+    let checks_users = listener.is_loopback() && !context.config.insecure && port != Port::Http;
+    if is_plain && !checks_users {
         let listener = listener.with_places(places);
         return async_stream::stream! { loop { yield listener.accept().await.into() } }.boxed();
     }
@@ -41,6 +44,7 @@ pub(in crate::node) fn connections(
         context,
         port,
         places,
+        checks_users,
     };
     let mut strangers = Strangers::new(Places::strangers_max());
     let mut handshakes = JoinSet::new();
@@ -52,7 +56,13 @@ pub(in crate::node) fn connections(
                 Some(ended) = handshakes.join_next() => if let Ok(Some(transport)) = ended {
                     yield transport;
                 },
-                connection = listener.accept(), if !strangers.is_full() => {
+                mut connection = listener.accept(), if !strangers.is_full() => {
+                    if is_plain && LocalUser::of(&connection).is_root_or_own() {
+                        if connection.take_place(&acceptor.places).is_some() {
+                            yield connection.into();
+                        }
+                        continue;
+                    }
                     let cut = strangers.add(connection.peer_addr().ok().map(|address| address.ip()));
                     let acceptor = acceptor.clone();
                     handshakes.spawn(async move { cut.unless(acceptor.admit(connection, &cut)).await? });
@@ -68,13 +78,27 @@ struct Acceptor {
     context: Arc<NodeContext>,
     port: Port,
     places: Places,
+    /// Whether a connection without TLS must come from one of this machine's [admitted users](LocalUser).
+    checks_users: bool,
 }
 
 impl Acceptor {
     async fn admit(&self, mut connection: Connection, cut: &Arc<Cut>) -> Option<Transport> {
         let security = &self.context.security;
+        let Some(credentials) = &security.credentials else {
+            let mut socket = Socket::Plain(connection);
+            let refusal = self.refuse_user(&mut socket).await;
+            return self.transport(
+                Peer {
+                    refusal,
+                    ..socket.peer()
+                },
+                socket,
+                cut,
+            );
+        };
         let is_tls = connection.peek_first().await.ok()?? == TLS_FIRST_BYTE;
-        let verifier = security.credentials.as_ref()?.verifier().await;
+        let verifier = credentials.verifier().await;
         let protocol = if self.port == Port::Http {
             Protocol::Http
         } else {
@@ -96,12 +120,13 @@ impl Acceptor {
                 .map(|why| format!("this certificate is refused: {why}"));
         }
         peer.refusal = peer.refusal.take().or_else(|| self.refusal(&peer));
-        if peer.refusal.is_some() {
-            peer.cut = cut.clone();
-            return Some(Transport::new(peer, socket));
+        if peer.refusal.is_none() && !is_tls {
+            peer.refusal = self.refuse_user(&mut socket).await;
         }
-        socket.connection().take_place(&self.places)?;
-        let transport = Transport::new(peer, socket);
+        let transport = self.transport(peer, socket, cut)?;
+        if transport.peer.refusal.is_some() {
+            return Some(transport);
+        }
         verifier.watch(&transport.peer);
         if !is_tls && self.port != Port::Http {
             security
@@ -109,6 +134,22 @@ impl Acceptor {
                 .push((self.port, Arc::downgrade(&transport.peer)));
         }
         Some(transport)
+    }
+
+    /// A stranger gets no place, and stays until it is `cut` off.
+    fn transport(&self, mut peer: Peer, mut socket: Socket, cut: &Arc<Cut>) -> Option<Transport> {
+        match peer.refusal {
+            Some(_) => peer.cut = cut.clone(),
+            None => socket.connection().take_place(&self.places)?,
+        }
+        Some(Transport::new(peer, socket))
+    }
+
+    async fn refuse_user(&self, socket: &mut Socket) -> Option<String> {
+        let user = self
+            .checks_users
+            .then(|| LocalUser::of(socket.connection()));
+        user?.refusal().await
     }
 
     async fn handshake(&self, acceptor: TlsAcceptor, connection: Connection) -> Option<Socket> {

@@ -94,7 +94,10 @@ async fn authorise(
         (None, None) => None, // TLS is not required
     };
     if let Some(refusal) = refusal {
-        let why = format!("{}, and {refusal}", shortened(&need.in_words(&object)));
+        let why = match context.security.credentials {
+            Some(_) => format!("{}, and {refusal}", shortened(&need.in_words(&object))),
+            None => refusal,
+        };
         context.security.refusals.log(&peer, &what(), &why);
         return Status::from(NodeError::Denied(why)).into_http();
     }

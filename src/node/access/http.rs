@@ -12,11 +12,11 @@ use axum::{
 };
 use futures::{StreamExt, stream::BoxStream};
 
-use super::{Port, connections};
+use super::{Port, connections, foreign_name};
 use crate::{
     env::{
         net::{TcpListener, Transport},
-        tls::Peer,
+        tls::{self, Peer},
     },
     node::context::NodeContext,
 };
@@ -45,7 +45,7 @@ async fn guard(
     request: Request,
     next: Next,
 ) -> Response {
-    let Some(refusal) = &peer.refusal else {
+    let Some(why) = refusal(&context, &peer, &request) else {
         return next.run(request).await;
     };
     let path = request.uri().path();
@@ -56,7 +56,6 @@ async fn guard(
             if code.is_success() { "ok" } else { "not ready" }.to_owned(),
         )
     } else {
-        let why = format!("the role viewer is needed, and {refusal}");
         context
             .security
             .refusals
@@ -70,6 +69,37 @@ async fn guard(
         text + "\n",
     )
         .into_response()
+}
+
+fn refusal(context: &NodeContext, peer: &Peer, request: &Request) -> Option<String> {
+    if let Some(why) = &peer.refusal {
+        return Some(format!("the role viewer is needed, and {why}"));
+    }
+    // A browser that sends a certificate has checked the name.
+    if peer.certificate.is_some() {
+        return None;
+    }
+
+    let (config, credentials) = (&context.config, context.security.credentials.as_ref());
+    let certified = credentials.map(|it| it.in_use().hosts).unwrap_or_default();
+    let addresses = [
+        config.client_address(),
+        config.peer_address(),
+        config.http_address(),
+        &config.http_listen,
+    ];
+    let more = config
+        .http_names
+        .iter()
+        .chain(&certified)
+        .map(String::as_str);
+    let name = foreign_name(
+        request.headers(),
+        addresses.map(tls::host_of).into_iter().chain(more),
+    )?;
+    Some(format!(
+        "this server does not answer under the name {name:?}; if that name is yours, as a proxy's is, add it to the server's --http-names"
+    ))
 }
 
 struct Accepted(BoxStream<'static, Transport>);

@@ -4,6 +4,7 @@
 mod accept;
 mod audit;
 mod calls;
+mod host_names;
 mod http;
 mod revocation;
 mod rules;
@@ -16,10 +17,15 @@ use std::{
 
 pub(super) use accept::connections;
 pub(super) use calls::{confined_to, guard, job_in};
+pub(crate) use host_names::foreign_name;
 pub(super) use http::serve_http;
 pub(super) use revocation::{check_revocation, serial_of};
 
-use super::{Fault, NodeConfig, config::TlsMode, context::NodeContext};
+use super::{
+    Fault, NodeConfig,
+    config::{HttpAuth, TlsMode},
+    context::NodeContext,
+};
 use crate::{
     env::{
         net::Dialer,
@@ -44,7 +50,7 @@ pub(super) enum Port {
 
 #[derive(Debug)]
 pub(super) struct Security {
-    /// `None` without `--certs`: then everybody may do everything.
+    /// `None` without `--certs`: then whoever is admitted may do everything.
     pub(super) credentials: Option<Credentials>,
     pub(super) mode: TlsMode,
     pub(super) refusals: audit::Refusals,
@@ -120,16 +126,33 @@ impl Security {
     }
 }
 
-/// For a node with a port that other machines reach.
-pub(super) fn warn_of_plaintext(config: &NodeConfig) {
-    let cure = match (&config.certs, config.tls_mode) {
-        (Some(_), TlsMode::Require) => return,
-        (Some(_), _) => "finish the change to TLS with --tls-mode require",
-        (None, _) => "run `dos-cluster certs create`, and serve with --certs",
-    };
-    tracing::warn!(
-        "a port is open beyond loopback without TLS, and whoever reaches it can use it: {cure}"
-    );
+/// Refuses a port that other machines reach, if it has no TLS and nobody has asked for that.
+pub(super) fn check_open_port(config: &NodeConfig, port: Port, address: &str) -> Result<(), Fault> {
+    let has_certs = config.certs.is_some();
+    if has_certs && config.tls_mode == TlsMode::Require
+        || port == Port::Http && config.http_auth == HttpAuth::None
+    {
+        return Ok(());
+    }
+    if !config.insecure {
+        let advertised = match port {
+            Port::Client => config.client_address(),
+            Port::Peer => config.peer_address(),
+            Port::Http => config.http_address(),
+        };
+        return Err(Fault::Unprotected {
+            address: address.to_owned(),
+            is_http: port == Port::Http,
+            host: (!has_certs).then(|| tls::host_of(advertised).to_owned()),
+        });
+    }
+    if has_certs {
+        tracing::warn!(
+            address,
+            "a port is open beyond loopback without TLS, and whoever reaches it can use it: finish the change to TLS with --tls-mode require"
+        );
+    }
+    Ok(())
 }
 
 fn follow_state(context: &NodeContext) {
@@ -140,12 +163,13 @@ fn follow_state(context: &NodeContext) {
 
 /// Follows the files and the revocations for as long as the node exists. A disk that hangs delays only the files.
 pub(super) fn watch(context: &Arc<NodeContext>) {
-    let Some(credentials) = context.security.credentials.clone() else {
+    let credentials = context.security.credentials.clone();
+    if credentials.is_none() && context.config.insecure {
         return;
-    };
+    }
     let node = Arc::downgrade(context);
     let files = task::spawn(async move {
-        loop {
+        while let Some(credentials) = &credentials {
             time::sleep(RELOAD_EVERY).await;
             credentials.reload().await;
         }

@@ -11,6 +11,7 @@ use crate::{
         job::JobExport,
     },
     env::{fs, task},
+    pb,
     raft::mark_of_image,
     storage::{
         StorageError, crashsafe,
@@ -103,6 +104,24 @@ impl NewImage {
         let mut changes = Vec::new();
         let journals = self.state.import_job(job, &mut changes);
         self.write(changes).await.map(|()| journals)
+    }
+
+    /// Revokes certificates. Other names than serial numbers are skipped, such as those of a directory's temporary files.
+    pub(crate) async fn revoke(
+        &mut self,
+        names: impl IntoIterator<Item = String>,
+    ) -> Result<(), BackupError> {
+        let mut changes = Vec::new();
+        for revocation in names
+            .into_iter()
+            .flat_map(|serial| pb::RevokeCertificate { serial }.try_into())
+        {
+            if let Err(why) = self.state.revoke_certificate(&revocation, &mut changes) {
+                tracing::warn!("not all revocations are restored, so replace the CA: {why}");
+                break;
+            }
+        }
+        self.write(changes).await
     }
 
     /// Stores bytes of a journal's base, or of its records.

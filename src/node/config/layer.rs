@@ -189,11 +189,13 @@ impl ConfigLayer {
             let raw = text.get(value.span()).unwrap_or_default().to_owned();
             let text = match value.get_ref() {
                 DeValue::String(text) => text.to_string(),
-                DeValue::Integer(_) | DeValue::Float(_) => raw.replace('_', ""),
+                DeValue::Integer(_) | DeValue::Float(_) | DeValue::Boolean(_) => {
+                    raw.replace('_', "")
+                }
                 other => {
                     let given = Given { text: raw, source };
                     let why = format!(
-                        "it is of type {}, not a string or a number",
+                        "it is of type {}, not a string, a number or a boolean",
                         other.type_str()
                     );
                     layer

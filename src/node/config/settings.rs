@@ -90,15 +90,21 @@ settings! {
     /// Address of health and metrics to give to others, if it differs from --http-listen
     ADVERTISE_HTTP = "advertise_http" "HOST:PORT" => http_advertise: Option<String> = unset,
         "HOST:PORT that others can dial, such as n1.example.org:7422", |text| value::dialable(text).map(Some);
-    /// Folder with this node's tls.crt, tls.key and ca.crt, which are read again when they change; without it there is no TLS
+    /// Folder with this node's tls.crt, tls.key and ca.crt, which are read again when they change; needed to listen beyond loopback
     CERTS = "certs" "DIR" => certs: Option<PathBuf> = unset,
         "a path, such as /etc/dos-cluster/certs", |text| value::path(text).map(Some);
     /// Steps to enable --certs on a running cluster: `accept` TLS beside plaintext, then also `dial` it, then `require` it
     TLS_MODE = "tls_mode" "MODE" => tls_mode: TlsMode = "require",
         "accept, dial or require, such as require", TlsMode::parse;
-    /// With --certs, the role needed to read the status page and metrics from another machine: `viewer`, or `none`
+    /// Let everybody use the ports that have no TLS: other machines, and other users of this one
+    INSECURE = "insecure" "BOOL" => insecure: bool = "false",
+        "true or false, such as true", is_true;
+    /// Role needed to read the status page and metrics from another machine: `viewer`, which needs --certs, or `none`
     HTTP_AUTH = "http_auth" "ROLE" => http_auth: HttpAuth = "viewer",
         "viewer or none, such as viewer", HttpAuth::parse;
+    /// More host names under which the status page and metrics answer, such as a proxy's
+    HTTP_NAMES = "http_names" "NAMES" => http_names: Vec<String> = unset,
+        "names without ports, separated by commas, such as status.example.org", value::host_names;
     /// How often a leader sends a heartbeat to its followers
     HEARTBEAT = "heartbeat" "DURATION" => heartbeat: Duration = "150ms",
         "10ms to 10s, such as 200ms", |text| value::duration(text, 10 * MS..=10 * SECOND);
@@ -150,6 +156,9 @@ settings! {
     /// Key of `backup keygen` that encrypts the archive; the same on all servers
     ARCHIVE_KEY_FILE = "archive_key_file" "FILE" => archive_key_file: Option<PathBuf> = unset,
         "a path, such as /etc/dos-cluster/archive.key", |text| value::path(text).map(Some);
+    /// Begin an archive in a bucket without a key, so that whoever reads the bucket reads all data
+    NO_ENCRYPTION = "no_encryption" "BOOL" => no_encryption: bool = "false",
+        "true or false, such as true", is_true;
     /// How long a change waits at most before it is sent to the archive
     ARCHIVE_EVERY = "archive_every" "DURATION" => archive_every: Duration = "10s",
         "250ms to 1h, such as 1m", |text| value::duration(text, 250 * MS..=3600 * SECOND);
@@ -178,6 +187,10 @@ fn is_second(text: &str, [first, second]: [&str; 2]) -> Result<bool, String> {
         word if word == first || word == second => Ok(word == second),
         _ => Err(format!("it is neither {first} nor {second}")),
     }
+}
+
+fn is_true(text: &str) -> Result<bool, String> {
+    is_second(text, ["false", "true"])
 }
 
 fn disk_bytes(text: &str) -> Result<Option<u64>, String> {

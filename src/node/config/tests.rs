@@ -88,7 +88,7 @@ fn all_faults_of_all_sources_are_reported_together() {
         found,
         [
             "segement_bytes (dos.toml:2): there is no such setting: did you mean segment_bytes?",
-            "data_dir = \"['x']\" (dos.toml:4): it is of type array, not a string or a number; \
+            "data_dir = \"['x']\" (dos.toml:4): it is of type array, not a string, a number or a boolean; \
              allowed: a path, such as /var/lib/dos-cluster",
             "heartbeat = \"200\" (dos.toml:1): it has no unit: write 200ms or 200s; \
              allowed: 10ms to 10s, such as 200ms",

@@ -24,6 +24,15 @@ pub(super) fn path(text: &str) -> Result<PathBuf, String> {
     Ok(text.into())
 }
 
+/// Host names, separated by commas.
+pub(super) fn host_names(text: &str) -> Result<Vec<String>, String> {
+    let parse = |name: &str| match rustls::pki_types::DnsName::try_from(name.trim()) {
+        Ok(name) => Ok(name.as_ref().to_owned()),
+        Err(_) => Err(format!("{name:?} is not a host name")),
+    };
+    text.split(',').map(parse).collect()
+}
+
 /// Parses a number within bounds.
 pub(super) fn count(text: &str, allowed: RangeInclusive<u64>) -> Result<u64, String> {
     let count = text.trim().parse();

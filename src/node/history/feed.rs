@@ -111,6 +111,12 @@ impl Volumes {
         self.keeper.active.identity.cluster
     }
 
+    /// The serial numbers of all revoked certificates, if there are more than `known`.
+    pub(crate) fn revocations_beyond(&self, known: usize) -> Option<Vec<String>> {
+        let state = self.keeper.view().read();
+        (state.revoked().len() > known).then(|| state.revoked().map(String::from).collect())
+    }
+
     pub(crate) fn applied_index(&self) -> u64 {
         self.keeper.view().applied_index()
     }

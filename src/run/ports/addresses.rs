@@ -78,6 +78,15 @@ pub(super) fn outer(like: IpAddr, near: Option<IpAddr>) -> Option<IpAddr> {
     })
 }
 
+/// Whether this host has an address of either family that is not loopback.
+pub(super) fn has_network() -> bool {
+    let families: [IpAddr; 2] = [
+        Ipv4Addr::LOCALHOST.into(),
+        std::net::Ipv6Addr::LOCALHOST.into(),
+    ];
+    families.into_iter().any(|like| outer(like, None).is_some())
+}
+
 /// The addresses of this host from which the servers are reached, loopback last. Blocks on their names.
 pub(super) fn sources_towards(servers: &[String]) -> Vec<IpAddr> {
     let servers = servers.iter().flat_map(|it| it.to_socket_addrs()).flatten();

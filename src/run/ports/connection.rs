@@ -7,15 +7,19 @@ use std::{
     time::Duration,
 };
 
+use rustix::net::RecvFlags;
 use socket2::{SockRef, TcpKeepalive};
-use tokio::{io::AsyncWriteExt, sync::Semaphore};
+use tokio::{io::AsyncReadExt, sync::Semaphore};
 
 use super::{
     Cut, Publish, Route, Shared, addresses,
     dial::Dialer,
-    is_at, owner,
+    is_at,
+    link::{Link, reset_on_close},
+    owner,
     proxy::{self, Key},
-    relay::{Relay, reset_on_close},
+    relay::Relay,
+    tls,
 };
 use crate::{
     env::{
@@ -23,6 +27,7 @@ use crate::{
         sync::Mutex,
         task, time,
     },
+    pb,
     run::{gate::Gate, health::SAY_AFTER},
 };
 
@@ -37,6 +42,10 @@ const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_retries(3);
 /// How long a standby waits for the holder's challenge before it asks anew.
 const CHALLENGE_WITHIN: Duration = Duration::from_secs(5);
+/// How long the first bytes of a standby are awaited. A client that waits for the program to speak is delayed by this. With TLS they
+/// normally arrive together with the connection.
+const HELLO_WITHIN: Duration = Duration::from_millis(50);
+const TLS_HELLO_WITHIN: Duration = Duration::from_millis(5);
 
 const FROZEN: &str = "the program is frozen, because its lease was not renewed";
 
@@ -52,6 +61,8 @@ pub(super) struct Port {
     obstacle: Mutex<Option<String>>,
     stuck: Warning,
     given_up: Warning,
+    refused: Warning,
+    unencrypted: Warning,
 }
 
 /// A warning that is logged at most once a minute.
@@ -73,13 +84,27 @@ struct Peer {
     address: SocketAddr,
     /// The address that it has connected to.
     public: SocketAddr,
-    /// Whether it has introduced itself as a standby, which happens only with `proxy=v2`.
-    is_standby: bool,
+    kind: PeerKind,
+}
+
+#[derive(PartialEq, Eq)]
+enum PeerKind {
+    /// Or a standby that forwards with neither TLS nor `proxy=v2`.
+    Client,
+    PlainStandby,
+    /// With the header that has its client's address.
+    TlsStandby(Vec<u8>),
+}
+
+impl Peer {
+    fn is_standby(&self) -> bool {
+        self.kind != PeerKind::Client
+    }
 }
 
 /// An open connection to the program or to the holder.
 struct Destination {
-    stream: TcpStream,
+    stream: Link,
     /// `None`: it is the holder.
     gate: Option<Gate>,
     cut: Cut,
@@ -97,38 +122,50 @@ impl Port {
             obstacle: Mutex::default(),
             stuck: Warning::default(),
             given_up: Warning::default(),
+            refused: Warning::default(),
+            unencrypted: Warning::default(),
         })
     }
 
     /// An error concerns this client alone.
     pub(super) async fn serve(&self, client: Connection) -> io::Result<()> {
-        let (mut client, status) = (client.into_stream(), &self.shared.status);
+        let (client, status) = (client.into_stream(), &self.shared.status);
         reset_on_close(&client, true);
+        let (address, public) = (client.peer_addr()?, client.local_addr()?);
+        let (mut client, kind) = self.recognise(client).await?;
         let peer = Peer {
-            address: client.peer_addr()?,
-            public: client.local_addr()?,
-            is_standby: self.publish.has_proxy_header
-                && self.shared.key.1.recognise(&mut client).await?,
+            address,
+            public,
+            kind,
         };
         let Some(Destination {
             mut stream,
             gate,
             cut,
-        }) = self.wait_for_destination(&peer, &client).await
+        }) = self.wait_for_destination(&peer, &mut client).await
         else {
             return Ok(());
         };
+        let header = match (peer.kind, &mut client) {
+            (PeerKind::TlsStandby(header), standby) => standby.send(&[0]).await.map(|()| header)?,
+            (PeerKind::PlainStandby, Link::Plain(standby)) => {
+                self.shared.key.1.receive(standby).await?
+            }
+            _ => proxy::header(address, public),
+        };
         if self.publish.has_proxy_header && gate.is_some() {
-            let header = match peer.is_standby {
-                true => self.shared.key.1.receive(&mut client).await?,
-                false => proxy::header(peer.address, peer.public),
-            };
-            stream.write_all(&header).await?;
+            stream.send(&header).await?;
         }
-        for socket in [&client, &stream] {
-            SockRef::from(socket).set_tcp_keepalive(&KEEPALIVE).ok();
+        for link in [&client, &stream] {
+            SockRef::from(link.socket())
+                .set_tcp_keepalive(&KEEPALIVE)
+                .ok();
         }
-        let ends = stream.local_addr().ok().zip(stream.peer_addr().ok());
+        let ends = stream
+            .socket()
+            .local_addr()
+            .ok()
+            .zip(stream.socket().peer_addr().ok());
         let relay = Relay::new(gate, self.publish.is_gated);
         status.connections.inc();
         tokio::select! {
@@ -142,8 +179,39 @@ impl Port {
         Ok(())
     }
 
+    /// Tells a standby from a client by its first bytes. Of a client's it takes none.
+    async fn recognise(&self, mut peer: TcpStream) -> io::Result<(Link, PeerKind)> {
+        let within = match (self.publish.has_proxy_header, &self.shared.tls) {
+            (true, _) => HELLO_WITHIN,
+            (false, Some(_)) => TLS_HELLO_WITHIN,
+            (false, None) => return Ok((Link::Plain(peer), PeerKind::Client)),
+        };
+        let mut hello = [0; tls::HELLO.len()];
+        if time::timeout(within, peer.peek(&mut hello)).await.is_err() {
+            // On a busy host, the timer may fire before the runtime has looked at the socket.
+            rustix::net::recv(&peer, &mut hello, RecvFlags::PEEK).ok();
+        }
+
+        match (&hello, &self.shared.tls) {
+            (tls::HELLO, Some(tls)) => {
+                let (link, header) = Box::pin(tls.accept(peer)).await.inspect_err(|why| {
+                    self.refused.log(
+                        self.publish.public,
+                        &format!("a connection that claims to be a standby's is refused: {why}"),
+                    );
+                })?;
+                Ok((link, PeerKind::TlsStandby(header)))
+            }
+            (proxy::MAGIC, _) if self.publish.has_proxy_header => {
+                self.shared.key.1.recognise(&mut peer).await?;
+                Ok((Link::Plain(peer), PeerKind::PlainStandby))
+            }
+            _ => Ok((Link::Plain(peer), PeerKind::Client)),
+        }
+    }
+
     /// Returns `None` if too many connections are waiting, this one has waited too long, or it is a standby's that tries again.
-    async fn wait_for_destination(&self, peer: &Peer, client: &TcpStream) -> Option<Destination> {
+    async fn wait_for_destination(&self, peer: &Peer, client: &mut Link) -> Option<Destination> {
         let Ok(_place) = self.waiting.try_acquire() else {
             return self.give_up("too many connections are waiting");
         };
@@ -155,7 +223,7 @@ impl Port {
                     biased;
                     _ = routes.changed() => {}
                     // A standby is silent until it is challenged, so this is the end of its connection.
-                    _ = client.peek(&mut byte), if peer.is_standby => return None,
+                    _ = client.read(&mut byte), if peer.is_standby() => return None,
                     destination = self.reach(route, peer) => return destination,
                 }
             }
@@ -185,13 +253,18 @@ impl Port {
     /// Tries until the destination of a route accepts. A standby is not forwarded again: it finds the holder by itself.
     async fn reach(&self, route: Route, peer: &Peer) -> Option<Destination> {
         let (stream, gate, cut) = match route {
-            Route::Holder { .. } if peer.is_standby => return None,
+            Route::Holder { .. } if peer.is_standby() => return None,
             Route::Nowhere
             | Route::Holder {
                 is_stopping: true, ..
             } => return std::future::pending().await,
-            Route::Holder { addresses, cut, .. } => (
-                self.repeat(|| self.connect_to_holder(&addresses, peer))
+            Route::Holder {
+                addresses,
+                tls,
+                cut,
+                ..
+            } => (
+                self.repeat(|| Box::pin(self.connect_to_holder(&addresses, tls.as_ref(), peer)))
                     .await,
                 None,
                 cut,
@@ -203,7 +276,7 @@ impl Port {
                 }
                 self.await_check(peer).await;
                 (
-                    self.repeat(|| self.connect_to_program()).await,
+                    self.repeat(|| self.connect_to_program(peer)).await,
                     Some(gate),
                     cut,
                 )
@@ -212,10 +285,10 @@ impl Port {
         Some(Destination { stream, gate, cut })
     }
 
-    async fn repeat<F: Future<Output = Result<TcpStream, String>>>(
+    async fn repeat<F: Future<Output = Result<Link, String>>>(
         &self,
         connect: impl Fn() -> F,
-    ) -> TcpStream {
+    ) -> Link {
         let (began, mut turn) = (time::Instant::now(), None);
         loop {
             let why = match connect().await {
@@ -254,17 +327,16 @@ impl Port {
         }
     }
 
-    async fn connect_to_program(&self) -> Result<TcpStream, String> {
+    async fn connect_to_program(&self, peer: &Peer) -> Result<Link, String> {
         let closed = &self.shared.closed[self.index];
         let known = closed.lock().clone();
         let connected = match known {
             Some(why) => Err(why),
             None => {
-                self.connect(
-                    &self.publish.local.to_string(),
-                    owner::source_for(&self.publish)?,
-                )
-                .await
+                let from = owner::source_for(&self.publish, Some(peer.address.ip()))?;
+                self.connect(&self.publish.local.to_string(), from, false)
+                    .await
+                    .map(Link::Plain)
             }
         };
         connected.inspect_err(|why| {
@@ -277,23 +349,39 @@ impl Port {
     async fn connect_to_holder(
         &self,
         addresses: &[String],
+        offered: Option<&pb::ForwardingTls>,
         peer: &Peer,
-    ) -> Result<TcpStream, String> {
+    ) -> Result<Link, String> {
         let address = addresses::of_holder(
             addresses,
             self.publish.public.port(),
             (self.index, self.shared.ports.len()),
         )?;
-        let Some((key, address)) = address.split_once('@') else {
-            return self.connect(address, None).await;
+        let (key, address) = address
+            .split_once('@')
+            .map_or((None, address), |(key, address)| (Some(key), address));
+        let tls = self.shared.tls.as_ref().zip(offered);
+        if self.shared.tls.is_some() && tls.is_none() {
+            self.unencrypted.log(
+                self.publish.public,
+                "connections are forwarded without TLS, because the primary has no identity, or it or the servers were not upgraded when it started",
+            );
+        }
+
+        let mut stream = self
+            .connect(address, None, tls.is_some() || key.is_some())
+            .await?;
+        let header = proxy::header(peer.address, peer.public);
+        let introduce = async {
+            match (tls, key) {
+                (Some((own, primary)), _) => return own.connect(stream, primary, &header).await,
+                (None, Some(key)) => Key::new(key).pass_on(&mut stream, &header).await?,
+                (None, None) => {}
+            }
+            Ok(Link::Plain(stream))
         };
-        let (mut stream, key, header) = (
-            self.connect(address, None).await?,
-            Key::new(key),
-            proxy::header(peer.address, peer.public),
-        );
-        match time::timeout(CHALLENGE_WITHIN, key.pass_on(&mut stream, &header)).await {
-            Ok(Ok(())) => Ok(stream),
+        match time::timeout(CHALLENGE_WITHIN, introduce).await {
+            Ok(Ok(link)) => Ok(link),
             Ok(Err(error)) => Err(format!("{address}: {error}")),
             Err(_) => Err(format!(
                 "{address}: the primary did not accept the forwarded \
@@ -302,7 +390,12 @@ impl Port {
         }
     }
 
-    async fn connect(&self, address: &str, from: Option<IpAddr>) -> Result<TcpStream, String> {
+    async fn connect(
+        &self,
+        address: &str,
+        from: Option<IpAddr>,
+        speaks_first: bool,
+    ) -> Result<TcpStream, String> {
         let connect = async {
             // The lease may still name an earlier `run` on this very host.
             let is_here = |peer: &SocketAddr| {
@@ -318,7 +411,8 @@ impl Port {
             }
             let stream = time::timeout(
                 CONNECT_WITHIN,
-                self.dialer.connect(address, &resolved, from),
+                self.dialer
+                    .connect((address, &resolved), from, speaks_first),
             )
             .await??;
             reset_on_close(&stream, true);

@@ -6,7 +6,7 @@
 use std::{
     collections::VecDeque,
     io,
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     time::Duration,
 };
 
@@ -54,23 +54,29 @@ impl Dialer {
         }
     }
 
-    /// Connects to `address`, which resolves to `peers`.
+    /// Connects to `address`, which resolves to `peers`. If this side `speaks_first`, the peer gets the connection only together with
+    /// the first bytes.
     pub(super) async fn connect(
         &self,
-        address: &str,
-        peers: &[SocketAddr],
+        (address, peers): (&str, &[SocketAddr]),
         from: Option<IpAddr>,
+        speaks_first: bool,
     ) -> io::Result<TcpStream> {
         let fits =
             |(local, peer): &Ends| peers.contains(peer) && from.is_none_or(|ip| ip == local.ip());
         // Another socket may have that port by now.
         if let Some(ends) = self.take_oldest().filter(fits)
-            && let Ok(stream) = connect_between(ends).await
+            && let Ok(stream) = connect_between(ends, speaks_first).await
         {
             return Ok(stream);
         }
-        let connected = match from.zip(peers.first()) {
-            Some((from, peer)) => connect_between(((from, 0).into(), *peer)).await,
+        let any = match peers {
+            [SocketAddr::V4(_)] => Some(Ipv4Addr::UNSPECIFIED.into()),
+            [SocketAddr::V6(_)] => Some(Ipv6Addr::UNSPECIFIED.into()),
+            _ => None, // each address of the name is tried
+        };
+        let connected = match from.or(any).zip(peers.first()) {
+            Some((from, peer)) => connect_between(((from, 0).into(), *peer), speaks_first).await,
             None => net::connect(address)
                 .await
                 .map(net::Connection::into_stream),
@@ -99,7 +105,7 @@ impl Dialer {
     }
 }
 
-async fn connect_between((local, peer): Ends) -> io::Result<TcpStream> {
+async fn connect_between((local, peer): Ends, speaks_first: bool) -> io::Result<TcpStream> {
     let socket = if local.is_ipv4() {
         TcpSocket::new_v4()
     } else {
@@ -110,5 +116,9 @@ async fn connect_between((local, peer): Ends) -> io::Result<TcpStream> {
     // Port 0 is then chosen for this peer alone, and not taken from all others.
     setsockopt(&socket, IpBindAddressNoPort, &true)?;
     socket.bind(local)?;
+    if speaks_first {
+        // Linux then sends the last packet of TCP's handshake with the first data.
+        SockRef::from(&socket).set_tcp_quickack(false)?;
+    }
     socket.connect(peer).await
 }

@@ -97,6 +97,7 @@ fn point(route: &mut Route, lease: &pb::Lease, leaving: Option<u64>) -> bool {
     *route = program.map_or(Route::Nowhere, |it| Route::Holder {
         runner: it.runner,
         addresses: it.addresses.clone(),
+        tls: it.tls.clone(),
         has_served: serves,
         is_stopping: false,
         cut: Cut::default(),

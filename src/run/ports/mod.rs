@@ -5,7 +5,8 @@
 //! connection   waits for a destination                         dial        makes the outgoing connection
 //! sockets      those of this host                              owner       whether the program is the one that listens
 //! follow       keeps a standby's route pointed at the holder   proxy       passes a client's address on
-//! relay        copies the bytes of a connection
+//! relay        copies the bytes of a connection                 tls         encrypts what a standby forwards
+//! link         one side of a connection, with or without TLS
 //! ```
 //!
 //! No connection goes in a circle. A host stops forwarding before it reports its addresses, and afterwards goes only by what it reads
@@ -15,11 +16,13 @@ mod addresses;
 mod connection;
 mod dial;
 mod follow;
+mod link;
 mod owner;
 mod proxy;
 mod publish;
 mod relay;
 mod sockets;
+mod tls;
 
 use std::{cell::LazyCell, sync::Arc, time::Duration};
 
@@ -36,10 +39,12 @@ use crate::{
         task::{self, JoinSet},
         time,
     },
+    pb,
 };
 use addresses::is_at;
 pub(super) use owner::Ownership;
 pub(crate) use publish::Publish;
+pub(crate) use tls::HostTls;
 
 /// Most connections, if the limit of open files allows as many. Further ones stay in the kernel's queue.
 const CONNECTIONS_MAX: usize = 8192;
@@ -95,6 +100,8 @@ enum Route {
     Holder {
         runner: u64,
         addresses: Vec<String>,
+        /// `None` if it has no identity.
+        tls: Option<pb::ForwardingTls>,
         has_served: bool,
         /// New connections then wait here: a holder that exits would have to cut them.
         is_stopping: bool,
@@ -120,6 +127,8 @@ struct Shared {
     judged: Mutex<owner::Judged>,
     /// What standbys need for a port with `proxy=v2`, also as they are told it.
     key: (String, proxy::Key),
+    /// `None` without an identity.
+    tls: Option<HostTls>,
     status: Arc<Status>,
 }
 
@@ -135,6 +144,7 @@ impl Ports {
     /// A connection waits for a destination no longer than `wait`.
     pub(crate) fn open(
         listeners: Vec<(Publish, TcpListener)>,
+        tls: Option<HostTls>,
         advertised: Option<String>,
         wait: Duration,
         status: Arc<Status>,
@@ -149,6 +159,7 @@ impl Ports {
             doubt: Notify::new(),
             judged: Mutex::default(),
             key: (key.clone(), proxy::Key::new(&key)),
+            tls,
             status,
         });
         let places =
@@ -261,7 +272,7 @@ impl Ports {
                     let is_doubted = closed.lock().is_some();
                     judged
                         .prove(port.local, &listeners, &ownership, is_doubted)
-                        .and(owner::source_for(port))
+                        .and(owner::source_for(port, None))
                         .err()
                 });
             ports.collect::<Vec<_>>()
@@ -279,6 +290,10 @@ impl Ports {
     /// Returns when a connection has not reached the program.
     pub(super) async fn doubted(&self) {
         self.shared.doubt.notified().await;
+    }
+
+    pub(super) fn offered_tls(&self) -> Option<pb::ForwardingTls> {
+        self.shared.tls.as_ref().map(|it| it.offered.clone())
     }
 
     /// The addresses at which other hosts reach these ports. `servers` are addresses of the cluster. Blocks on their names.

@@ -15,7 +15,6 @@ use rustix::process::Pid;
 use super::{
     Publish,
     addresses::{self, is_own},
-    publish::Source,
     sockets::{self, Socket},
 };
 use crate::{
@@ -133,23 +132,29 @@ pub(super) fn check_free(
     if ending.is_none() && !is_own(local.ip()) && accepts(local) {
         return taken("another process");
     }
-    source_for(port).map(drop)
+    source_for(port, None).map(drop)
 }
 
-/// The address from which the program is to be connected; `None`: the kernel's choice.
-pub(super) fn source_for(port: &Publish) -> Result<Option<IpAddr>, String> {
-    if port.from != Some(Source::Host) || !port.local.ip().is_loopback() {
+/// The address from which the program is to be connected for a `client`; `None`: the kernel's choice.
+pub(super) fn source_for(port: &Publish, client: Option<IpAddr>) -> Result<Option<IpAddr>, String> {
+    if !port.avoids_loopback() {
+        return Ok(None);
+    }
+    if let Some(source) = addresses::outer(port.local.ip(), None) {
+        return Ok(Some(source));
+    }
+
+    // A host without a network has only local clients.
+    let is_local = client.is_none_or(|it| it.to_canonical().is_loopback());
+    if port.from.is_none() && is_local && !addresses::has_network() {
         return Ok(None);
     }
     let family = if port.local.is_ipv4() { "IPv4" } else { "IPv6" };
-    let source = addresses::outer(port.local.ip(), None);
-    source.map(Some).ok_or_else(|| {
-        format!(
-            "from=host needs an {family} address other than \
-         loopback as the source of connections to {}, but this host has none",
-            port.local
-        )
-    })
+    Err(format!(
+        "connections to {} need an {family} address other than loopback as their source (from=host), but this host has none; \
+         give it one, or add ,from=loopback to --publish if the program does not trust local clients",
+        port.local
+    ))
 }
 
 /// Whether a client with this address is the program itself, or its check.

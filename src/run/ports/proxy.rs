@@ -1,6 +1,7 @@
 //! `proxy=v2`: the header that tells the program its client's address, and how a standby passes that to the holder.
 //!
-//! Standbys use the holder's public port like any client, so they prove that they know a key, which the holder has put into the cluster:
+//! Standbys use the holder's public port like any client, so they prove that they know a key, which the holder has put into the cluster.
+//! Hosts with identities do that [within TLS](super::tls), and the others like this:
 //!
 //! ```text
 //! standby   MAGIC, HMAC(MAGIC)                          at once
@@ -17,7 +18,7 @@ use std::{
 };
 
 use ring::hmac;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 
 use crate::env::{net::TcpStream, rng, time};
 
@@ -26,11 +27,9 @@ const VERSION_2_PROXY: u8 = 0x21;
 const TCP_OVER_IPV4: u8 = 0x11;
 const TCP_OVER_IPV6: u8 = 0x21;
 
-const MAGIC: &[u8; 16] = b"\0dos-standby 1\r\n";
+pub(super) const MAGIC: &[u8; 16] = b"\0dos-standby 1\r\n";
 const TAG_BYTES: usize = 32;
 const CHALLENGE_BYTES: usize = 16;
-/// A standby's first bytes follow its handshake at once. A client that waits for the program to speak is delayed by this.
-const HELLO_WITHIN: Duration = Duration::from_millis(50);
 const PROOF_WITHIN: Duration = Duration::from_secs(10);
 
 /// The header for a client that has connected to `public`.
@@ -86,24 +85,36 @@ impl Key {
             ));
         }
         holder.read_exact(&mut answer[first..]).await?;
-        let tag = hmac::sign(&self.0, &[&answer[MAGIC.len()..], header].concat());
-        let length = u8::try_from(header.len()).map_err(io::Error::other)?;
         holder
-            .write_all(&[&[length], header, tag.as_ref()].concat())
+            .write_all(&self.sign(&answer[MAGIC.len()..], header)?)
             .await
     }
 
-    /// Whether a new connection is a standby's. Of a client's it reads nothing.
-    pub(super) async fn recognise(&self, peer: &mut TcpStream) -> io::Result<bool> {
+    /// A header with its length and its proof.
+    pub(super) fn sign(&self, challenge: &[u8], header: &[u8]) -> io::Result<Vec<u8>> {
+        let tag = hmac::sign(&self.0, &[challenge, header].concat());
+        let length = u8::try_from(header.len()).map_err(io::Error::other)?;
+        Ok([&[length], header, tag.as_ref()].concat())
+    }
+
+    /// Reads what [`Self::sign`] has made, and returns the header.
+    pub(super) async fn read_signed(
+        &self,
+        challenge: &[u8],
+        standby: &mut (impl AsyncRead + Unpin),
+    ) -> io::Result<Vec<u8>> {
+        let (mut header, mut tag) = (vec![0; standby.read_u8().await?.into()], [0; TAG_BYTES]);
+        standby.read_exact(&mut header).await?;
+        standby.read_exact(&mut tag).await?;
+        self.verify(&[challenge, &header].concat(), &tag)
+            .map(|()| header)
+    }
+
+    /// Reads the first message of a connection that begins with [`MAGIC`].
+    pub(super) async fn recognise(&self, peer: &mut TcpStream) -> io::Result<()> {
         let mut hello = [0; MAGIC.len() + TAG_BYTES];
-        time::timeout(HELLO_WITHIN, peer.peek(&mut hello))
-            .await
-            .unwrap_or(Ok(0))?;
-        if !hello.starts_with(MAGIC) {
-            return Ok(false);
-        }
         time::timeout(PROOF_WITHIN, peer.read_exact(&mut hello)).await??;
-        self.verify(MAGIC, &hello[MAGIC.len()..]).map(|()| true)
+        self.verify(MAGIC, &hello[MAGIC.len()..])
     }
 
     /// Gets the header from a standby that was recognised.
@@ -113,11 +124,7 @@ impl Key {
             standby
                 .write_all(&[&MAGIC[..], &challenge].concat())
                 .await?;
-            let (mut header, mut tag) = (vec![0; standby.read_u8().await?.into()], [0; TAG_BYTES]);
-            standby.read_exact(&mut header).await?;
-            standby.read_exact(&mut tag).await?;
-            self.verify(&[&challenge[..], &header].concat(), &tag)
-                .map(|()| header)
+            self.read_signed(&challenge, standby).await
         };
         time::timeout(PROOF_WITHIN, proof).await?
     }
@@ -150,8 +157,7 @@ mod tests {
     async fn only_a_standby_with_the_key_passes_an_address_and_a_replay_does_not() {
         let key = Key::new("right");
         let accept = async |mut peer: TcpStream| {
-            peer.readable().await?;
-            assert!(key.recognise(&mut peer).await?);
+            key.recognise(&mut peer).await?;
             key.receive(&mut peer).await
         };
         for (text, expected) in [("right", Some(b"header".to_vec())), ("wrong", None)] {

@@ -24,18 +24,16 @@ pub(super) enum Source {
 }
 
 impl Publish {
-    /// A warning if the program takes every client for a local one, and the user may not know.
-    pub(crate) fn warning(&self) -> Option<String> {
-        (self.local.ip().is_loopback() && self.from.is_none() && !self.has_proxy_header).then(|| format!(
-            "the program sees every client of {} at a loopback address, which many programs trust; \
-             add ,from=host or ,proxy=v2 to --publish, or ,from=loopback to accept this",
-            self.public
-        ))
+    /// Whether the program is connected from another address than loopback, which many programs trust. That is the default wherever
+    /// clients may be remote, unless the program is told their addresses.
+    pub(super) fn avoids_loopback(&self) -> bool {
+        let may_mislead = !self.public.ip().to_canonical().is_loopback() && !self.has_proxy_header;
+        self.local.ip().is_loopback() && self.from.map_or(may_mislead, |it| it == Source::Host)
     }
 
     /// Whether the host needs an IPv4 address other than loopback to connect to the program.
     pub(crate) fn needs_ipv4(&self) -> bool {
-        self.from == Some(Source::Host) && self.local.is_ipv4() && self.local.ip().is_loopback()
+        self.avoids_loopback() && self.local.is_ipv4()
     }
 
     /// Whether a connection to the program's port would arrive at the public port of `other`.
@@ -114,19 +112,19 @@ mod tests {
         let parse = |text: &str| text.parse::<Publish>();
         assert_eq!(parse("80=3000"), parse("0.0.0.0:80=127.0.0.1:3000,gate=on"));
         assert!(!parse("[::]:80=localhost:3000,gate=off").unwrap().is_gated);
-        for (options, warns) in [
-            ("gate=off", true),
-            ("from=loopback", false),
-            ("gate=off,from=host", false),
-            ("proxy=v2", false),
+        for (text, avoids_loopback) in [
+            ("80=3000", true),
+            ("192.0.2.1:80=3000,gate=off", true),
+            ("80=3000,from=loopback", false),
+            ("80=3000,proxy=v2", false),
+            ("80=3000,proxy=v2,from=host", true),
+            ("127.0.0.1:80=3000", false),
+            ("127.0.0.1:80=3000,from=host", true),
         ] {
             assert_eq!(
-                parse(&format!("80=3000,{options}"))
-                    .unwrap()
-                    .warning()
-                    .is_some(),
-                warns,
-                "{options}"
+                parse(text).unwrap().avoids_loopback(),
+                avoids_loopback,
+                "{text}"
             );
         }
         for bad in [

@@ -5,16 +5,10 @@ use std::{
     time::Duration,
 };
 
-use socket2::SockRef;
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::tcp::{ReadHalf, WriteHalf},
-};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf, split};
 
-use crate::{
-    env::{net::TcpStream, time},
-    run::gate::Gate,
-};
+use super::link::Link;
+use crate::{env::time, run::gate::Gate};
 
 /// The most that is read of one direction before it is written.
 const BUFFER_BYTES: usize = 32 << 10;
@@ -45,8 +39,8 @@ impl Relay {
     }
 
     /// Returns when both directions have ended, or the connection is broken.
-    pub(super) async fn copy(&self, client: &mut TcpStream, program: &mut TcpStream) {
-        let ((requests, answers), (from_program, to_program)) = (client.split(), program.split());
+    pub(super) async fn copy(&self, client: &mut Link, program: &mut Link) {
+        let ((requests, answers), (from_program, to_program)) = (split(client), split(program));
         // A program may stop reading a request, and still answer it.
         let asking = async {
             match self.copy_one(requests, to_program, false).await {
@@ -62,8 +56,8 @@ impl Relay {
     /// Copies one direction to its end, and passes that end on. At the gate, the end waits like any answer.
     async fn copy_one(
         &self,
-        mut from: ReadHalf<'_>,
-        mut to: WriteHalf<'_>,
+        mut from: ReadHalf<&mut Link>,
+        mut to: WriteHalf<&mut Link>,
         are_answers: bool,
     ) -> Result<(), Broken> {
         let (mut buffer, gate) = (
@@ -87,11 +81,11 @@ impl Relay {
             }
             self.is_awaited.store(!are_answers, Relaxed);
             if read == 0 {
-                reset_on_close(to.as_ref(), false);
                 return to.shutdown().await.map_err(|_| Broken::Other);
             }
             gate.inspect(|it| it.usage.note_answer());
             to.write_all(&buffer).await.map_err(|_| Broken::Other)?;
+            to.flush().await.map_err(|_| Broken::Other)?;
         }
     }
 
@@ -109,12 +103,4 @@ impl Relay {
             }
         }
     }
-}
-
-/// Until all that a socket is to send has been sent, closing it resets the connection, also if `run` is killed. So the peer does not
-/// take a broken answer for a whole one.
-pub(super) fn reset_on_close(socket: &TcpStream, resets: bool) {
-    SockRef::from(socket)
-        .set_linger(resets.then_some(Duration::ZERO))
-        .ok();
 }

@@ -21,8 +21,6 @@ pub(crate) struct RunCommand {
     pub(crate) published: Vec<SocketAddr>,
     /// Where the program and `--http-listen` listen.
     pub(crate) other_ports: Vec<SocketAddr>,
-    /// What `run` would only write into each host's journal.
-    pub(crate) warnings: Vec<String>,
     pub(crate) has_low_port: bool,
     pub(crate) stops_within: Duration,
     pub(crate) kill_command: Option<String>,

@@ -277,8 +277,7 @@ impl Deployment<'_> {
             variables,
             ..
         } = &self.release;
-        let mut warnings = line.warnings.clone();
-        warnings.extend(variables.iter().flat_map(|it| it.warning.clone()));
+        let mut warnings = Vec::from_iter(variables.iter().flat_map(|it| it.warning.clone()));
         warnings.extend(
             application
                 .iter()

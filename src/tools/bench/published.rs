@@ -86,7 +86,13 @@ pub(super) async fn run(
         ("FULL, no gate", rates[1]),
     )?;
 
-    let standby = Host::start(cluster, &worker, &scratch.0.join("b")).await?;
+    let mut standby = Host::start(cluster, &worker, &scratch.0.join("b")).await?;
+    caught_up(cluster, &worker, &mut standby.run).await?;
+    show(
+        "through a standby, 16 clients, requests/s",
+        rate(standby.gated, READ).await?,
+        ("at the primary", rate(holder.gated, READ).await?),
+    )?;
     let [switchover, loss] = gaps_ms(cluster, &worker, (holder, server), standby).await?;
     show(
         "longest gap in a switchover, ms",
@@ -107,7 +113,6 @@ async fn gaps_ms(
     (mut holder, server): (Host, Server),
     mut standby: Host,
 ) -> Result<[f64; 2], Failure> {
-    caught_up(cluster, worker, &mut standby.run).await?;
     let switchover = async {
         let mut command = Command::new(std::env::current_exe()?);
         command.args([
@@ -166,8 +171,8 @@ impl Host {
             free_address().await?,
         );
         let flags = [
-            format!("--publish={gated}={server},from=loopback"),
-            format!("--publish={open}={server},from=loopback,gate=off"),
+            format!("--publish={gated}={server}"),
+            format!("--publish={open}={server},gate=off"),
         ];
         let run = spawn(cluster, worker, &dir, &[&flags[0], &flags[1]])?;
         Ok(Self {

@@ -67,6 +67,9 @@ pub(crate) struct Dev {
     /// First port [default: 7420, or the first of enough free ports]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     base_port: Option<u16>,
+    /// Let all users of this machine use the cluster [default: only root, and your user and group]
+    #[arg(long)]
+    insecure: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -80,7 +83,10 @@ struct Running {
 
 impl Dev {
     pub(crate) async fn run(self, context: &Context) -> Result<Exit, Failure> {
-        let layout = Layout::open(&self.dir, self.nodes, self.base_port)?;
+        let mut layout = Layout::open(&self.dir, self.nodes, self.base_port)?;
+        layout
+            .flags
+            .extend(self.insecure.then(|| "--insecure".into()));
         let mut stop = Box::pin(signals::stop_signal()?);
         let mut nodes = Vec::new();
         // From here on, whatever was started is stopped in any case.

@@ -113,7 +113,7 @@ async fn sqlite_keeps_its_commits_through_a_replaced_node_full_disks_and_a_resto
         "{RUN} --dir old -- sqlite3 -bail \"$PWD/old/shop.db\""
     )));
     shop.advance().await;
-    run(&format!("dos-cluster backup create {URL}")).await;
+    run(&format!("dos-cluster backup create {URL} --no-encryption")).await;
 
     phase("the leader's machine is replaced");
     let lost = cluster.leader().await;
@@ -132,7 +132,7 @@ async fn sqlite_keeps_its_commits_through_a_replaced_node_full_disks_and_a_resto
     fill_up_to(&cluster, 100 << 20).await;
     let stalled_at = *shop.acknowledged.borrow();
     assert_eq!(
-        run(&format!("dos-cluster backup create {URL}"))
+        run(&format!("dos-cluster backup create {URL} --no-encryption"))
             .await
             .stderr,
         ""
@@ -182,7 +182,7 @@ async fn sqlite_keeps_its_commits_through_a_replaced_node_full_disks_and_a_resto
     assert_eq!(run(&again).await.stdout, expected);
 
     phase("with backups of two clusters, a restore does not guess");
-    run(&format!("dos-cluster backup create {URL}")).await;
+    run(&format!("dos-cluster backup create {URL} --no-encryption")).await;
     let refused = cli::run(shell(&restore), &[]).await;
     let _ = refused.exits_with(4, &["2 clusters", "--backup 2"]);
     cluster.converged().await;

@@ -2,6 +2,7 @@
 
 mod buckets;
 mod lifetime;
+mod roles;
 mod s3;
 mod two_clusters;
 mod workers;

@@ -19,6 +19,8 @@ pub(super) struct Site {
     pub(super) s3: S3,
 }
 
+pub(super) const CREATE_PLAIN: &str = "create --no-encryption";
+
 impl Site {
     pub(super) async fn start(options: ClusterOptions) -> Option<Self> {
         let s3 = S3::start().await?;
@@ -38,6 +40,11 @@ impl Site {
     }
 
     pub(super) fn command(&self, words: &str) -> Command {
+        let words = if words == "create" {
+            CREATE_PLAIN
+        } else {
+            words
+        };
         self.shell(&format!("exec \"$BIN\" backup {words} {URL} -o json"))
     }
 
@@ -111,7 +118,7 @@ async fn the_next_backup_uploads_only_what_is_new_in_bounded_memory() {
     for worker in 0..8 {
         fill((mib << 20) / 8, worker).await;
     }
-    let first = measure("create").await;
+    let first = measure(CREATE_PLAIN).await;
     fill((mib << 20) / 100, 0).await;
     let second = measure("create").await;
     assert!(
@@ -401,7 +408,16 @@ async fn with_a_key_backups_are_compressed_and_encrypted_and_share_pieces() {
             .await
             .exits_with(4, &["but key"]);
     }
-    let _ = sh("$BIN backup create s3://backups/plain; $BIN backup create s3://backups/plain --key-file key").await.exits_with(4, &["not encrypted"]);
+    let _ = sh("$BIN backup create s3://backups/plain")
+        .await
+        .exits_with(2, &["new prefix", "backup keygen", "--no-encryption"]);
+    let _ = sh("$BIN serve --archive s3://backups/archive")
+        .await
+        .exits_with(2, &["new prefix", "--archive-key-file"]);
+    let _ = sh("$BIN backup create s3://backups/plain --no-encryption; $BIN backup create s3://backups/plain").await.done();
+    let _ = sh("$BIN backup create s3://backups/plain --key-file key")
+        .await
+        .exits_with(4, &["not encrypted"]);
     let name = piece
         .split(' ')
         .nth(1)

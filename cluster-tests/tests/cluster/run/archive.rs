@@ -17,7 +17,7 @@ use super::site::{Host, WITHIN, finds, folds, is_folded, is_possible, next_secon
 use crate::operator::servers;
 
 /// A cluster that archives into S3, or else into the directory `archive`.
-pub(super) async fn start(options: ClusterOptions, s3: Option<&S3>) -> TestCluster {
+pub(crate) async fn start(options: ClusterOptions, s3: Option<&S3>) -> TestCluster {
     let mut cluster = TestCluster::waiting(options).await;
     add_archive(&mut cluster, s3).await;
     cluster.init().await;
@@ -61,7 +61,7 @@ pub(super) async fn add_archive(cluster: &mut TestCluster, s3: Option<&S3>) {
 }
 
 /// Waits until the archive has all that is committed now.
-pub(super) async fn caught_up(cluster: &TestCluster) -> pb::ArchiveUploadStat {
+pub(crate) async fn caught_up(cluster: &TestCluster) -> pb::ArchiveUploadStat {
     let applied = eventually("the leader answers", WITHIN, async || {
         cluster.status(cluster.leader().await).await
     })

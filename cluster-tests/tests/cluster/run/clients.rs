@@ -251,7 +251,7 @@ async fn bench_measures_the_ports() {
     let ratio = |line| serde_json::from_str::<serde_json::Value>(line).unwrap()["ratio"].as_f64();
     assert_eq!(
         lines.lines().filter(|line| ratio(line) > Some(0.0)).count(),
-        5,
+        6,
         "{lines}"
     );
     cluster.finish().await;
@@ -317,13 +317,12 @@ async fn a_standby_forwards_with_few_source_ports_and_beside_a_port_that_fails()
     let mut holder = start(&a, flags, &format!("{STREAMS} serve")).await;
     let _standby = start(&b, flags, &format!("{STREAMS} serve")).await;
     holder.says("does not listen at 127.0.0.1:3001").await;
-    assert_eq!(holder.said().matches("many programs trust").count(), 1);
-    for (port, seen) in [(80, "127.0.0.1".to_owned()), (81, format!("{SUBNET}.1"))] {
+    for port in [80, 81] {
         assert_eq!(
             client
                 .sh(&format!("printf p | curl -s telnet://{SUBNET}.2:{port}"))
                 .await,
-            seen
+            format!("{SUBNET}.1")
         );
     }
     client.sh(&format!("{STREAMS} churns {SUBNET}.2")).await;

@@ -1,6 +1,6 @@
 //! `dos-cluster run`, on hosts that have a network and mounts of their own.
 
-mod archive;
+pub(crate) mod archive;
 mod archive_sizes;
 mod archive_upkeep;
 mod bytewax;

@@ -349,7 +349,11 @@ async fn prometheus_keeps_the_samples_that_it_has_shown() {
 }
 
 fn ungated(block: &str) -> String {
-    block.replace(",from=host", ",from=host,gate=off")
+    let (before, rest) = block.split_once("--publish '").unwrap();
+    format!(
+        "{before}--publish '{}",
+        rest.replacen('\'', ",gate=off'", 1)
+    )
 }
 
 fn with_remote_write(block: &str) -> String {

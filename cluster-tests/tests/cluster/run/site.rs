@@ -85,15 +85,14 @@ pub(crate) async fn cluster_on_network() -> TestCluster {
     let dir = tempfile::tempdir().unwrap();
     let nodes = ["n1", "n2", "n3"].map(|name| {
         let mut node = TestNode::new(dir.path(), name, &[]);
+        node.add_flags(&["--insecure"]);
         node.addresses.client = node
             .addresses
             .client
             .replace("127.0.0.1", &format!("{SUBNET}.254"));
         node
     });
-    let mut cluster = TestCluster::formed(dir, nodes.into()).await;
-    cluster.allow("--certs");
-    cluster
+    TestCluster::formed(dir, nodes.into()).await
 }
 
 /// A machine named `hostN`. In its scripts `$RUN` is the line up to the program's `--`, `$BIN` the program under test, and `$PROGRAMS`
@@ -354,7 +353,7 @@ pub(crate) async fn two_hosts() -> Option<(TestCluster, Host, Host)> {
     if !is_possible() {
         return None;
     }
-    let cluster = TestCluster::start(1).await;
+    let cluster = TestCluster::start_with(dos_cluster_tests::ClusterOptions::for_all_users()).await;
     let (a, b) = (Host::new(&cluster, 1), Host::new(&cluster, 2));
     Some((cluster, a, b))
 }

@@ -1,9 +1,11 @@
 //! Mutual TLS and roles, as their users meet them.
 
+mod defaults;
 mod every_call;
 mod files;
 mod ports;
 mod rotation;
+mod stored;
 
 use std::path::Path;
 

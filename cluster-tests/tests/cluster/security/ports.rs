@@ -129,7 +129,11 @@ async fn beyond_loopback_names_are_checked_and_pages_need_a_viewer() {
     certs.run(&["create", "n0.example", "--also", "all.example"]);
     let _ = (certs.node("n1.example"), certs.issue("viewer", "viewer"));
     let log = || std::fs::read_to_string(dir.path().join("log")).unwrap();
-    let mut node = Remote::start(&certs, "--certs n1.example --rehearse-every 1s").await;
+    let mut node = Remote::start(
+        &certs,
+        "--certs n1.example --rehearse-every 1s --http-names proxy.example",
+    )
+    .await;
     assert_eq!(node.says("curl n1.example:7422/livez").await, "ok\n200");
     assert_eq!(
         node.says("curl n1.example:7422/readyz?verbose").await,
@@ -190,14 +194,27 @@ async fn beyond_loopback_names_are_checked_and_pages_need_a_viewer() {
         log()
     );
 
-    for flags in ["--certs n1.example --http-auth none", ""] {
+    phase("only the server's own names are answered");
+    let page = |name: &str| format!("curl -H 'Host: {name}' 127.0.0.1:7422/version");
+    for (name, code) in [
+        ("all.example", "200"),
+        ("proxy.example:80", "200"),
+        ("other.example", "403"),
+    ] {
+        node.expect(&page(name), code).await;
+    }
+    node.expect("curl -H 'Host: other.example' 127.0.0.1:7422/livez", "200")
+        .await;
+
+    for flags in ["--certs n1.example --http-auth none", "--insecure"] {
         node.0.kill().await.unwrap();
         node = Remote::start(&certs, flags).await;
         node.expect("curl n1.example:7422/metrics", "# EOF\n200")
             .await;
-        assert_eq!(
-            log().contains("open beyond loopback without TLS"),
-            flags.is_empty()
-        );
+        node.expect(
+            "curl all.example.org:7422/metrics --resolve all.example.org:7422:192.0.2.1",
+            "--http-names",
+        )
+        .await;
     }
 }

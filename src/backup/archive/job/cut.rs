@@ -17,7 +17,7 @@ use crate::{
 const SLACK_MS: u64 = 3000;
 /// How many earlier times the search for a cut tries.
 const STEPS_MAX: usize = 16;
-const NO_MANIFEST: &str = "the archive does not show whether they were idle or behind, as with uploads before release 0.5.0";
+const NO_MANIFEST: &str = "the archive does not show whether they were idle or behind, as after a restore that has left one of them out, or with uploads before release 0.5.0";
 
 pub(crate) struct Cuts<'a> {
     /// The newest manifests of the job that have a cut, the newest first.

@@ -29,7 +29,6 @@ mod witness;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    path::Path,
     sync::{Arc, atomic::Ordering},
 };
 
@@ -62,6 +61,8 @@ use uploader::ChainUploader;
 use witness::Witness;
 
 const ROUND_EVERY: Duration = Duration::from_millis(250);
+const RECEIPT: &str = "archived";
+const ASK_AT_START_WITHIN: Duration = Duration::from_secs(3);
 /// Gaps and second writers are reported for a day.
 const DAY_MS: u64 = 24 * 3_600_000;
 /// The status names at most this many of each.
@@ -121,14 +122,34 @@ pub(crate) fn open(config: &NodeConfig) -> Result<Option<Archive>, Failure> {
     Ok(Some(Archive::at(place, key)))
 }
 
+/// Refuses to start a server that would begin an archive in a bucket without a key. If the bucket cannot tell now, the leader asks
+/// again before it uploads. A server that has archived before always starts: an emptied bucket must not keep a cluster down.
+pub(crate) async fn check_encryption(
+    archive: &Archive,
+    config: &NodeConfig,
+) -> Result<(), Failure> {
+    if config.no_encryption
+        || Receipt::open(config.data_dir.join(RECEIPT), archive.to_string())
+            .is_for_location()
+            .await
+    {
+        return Ok(());
+    }
+    match time::timeout(ASK_AT_START_WITHIN, Box::pin(refusal_of_plaintext(archive))).await {
+        Ok(Ok(Some(refusal))) => Err(refusal),
+        _ => Ok(()),
+    }
+}
+
+async fn refusal_of_plaintext(archive: &Archive) -> Result<Option<Failure>, Error> {
+    let place = &archive.0.place;
+    let is_refused = archive.0.key.is_none() && place.is_new_prefix(Kind::Archive).await?;
+    Ok(is_refused.then(|| place.lacks_key("--archive-key-file")))
+}
+
 /// Archives in each term that this member leads, until the process ends. `client` is connected to this member.
-pub(crate) fn start(
-    archive: Archive,
-    every: Duration,
-    feed: ArchiveFeed,
-    client: Client,
-    data_dir: &Path,
-) {
+pub(crate) fn start(archive: Archive, config: &NodeConfig, feed: ArchiveFeed, client: Client) {
+    let (every, no_encryption) = (config.archive_every, config.no_encryption);
     let idle = pb::ArchiveStat {
         location: archive.to_string(),
         key_id: archive.0.key.as_ref().map(Key::id).unwrap_or_default(),
@@ -138,7 +159,7 @@ pub(crate) fn start(
     feed.report(|stat| *stat = idle);
     let pace = Pace::new(&archive.0.place, every);
     let receipt = Arc::new(Receipt::open(
-        data_dir.join("archived"),
+        config.data_dir.join(RECEIPT),
         archive.to_string(),
     ));
     task::spawn(witness::watch(
@@ -156,10 +177,12 @@ pub(crate) fn start(
                     volumes,
                     pace,
                     receipt: receipt.clone(),
+                    no_encryption,
                     findings: Mutex::default(),
                     limits: Limits::default(),
                     chains: watch::Sender::new(None),
                     problem: Mutex::default(),
+                    revocations_problem: Mutex::default(),
                     unsettled: Mutex::default(),
                 };
                 Arc::new(shared).lead(&feed).await;
@@ -176,12 +199,15 @@ struct Shared {
     volumes: Volumes,
     pace: Pace,
     receipt: Arc<Receipt>,
+    /// Whether a new prefix may be begun without a key.
+    no_encryption: bool,
     findings: Mutex<Findings>,
     limits: Limits,
     /// `None` while the bucket is in doubt. No uploader begins then, so an outage costs one request at a time.
     chains: watch::Sender<Option<Listed>>,
     /// Why the bucket cannot be used.
     problem: Mutex<Option<String>>,
+    revocations_problem: Mutex<Option<String>>,
     /// The unfinished last records of the journals of `run`, which no segment will have.
     unsettled: Mutex<BTreeMap<JournalId, std::ops::Range<u64>>>,
 }
@@ -229,6 +255,7 @@ impl Shared {
         let mut watchers = JoinSet::new();
         watchers.spawn(self.clone().watch_bucket());
         watchers.spawn(self.clone().survey());
+        watchers.spawn(self.clone().upload_revocations());
         while self.volumes.leads() {
             let began = (Instant::now(), self.volumes.now());
             let applied_index = self.volumes.applied_index();
@@ -288,7 +315,8 @@ impl Shared {
     fn summary(&self, all: &BTreeMap<JournalId, Upload>) -> pb::ArchiveUploadStat {
         let now = self.volumes.now();
         let findings = self.findings.lock().clone();
-        let mut problem = self.problem.lock().clone();
+        let problem = self.problem.lock().clone();
+        let mut problem = problem.or_else(|| self.revocations_problem.lock().clone());
         let mut stat = pb::ArchiveUploadStat {
             workers: all.len() as u64,
             uploaded_bytes: self.archive.0.uploaded_bytes.load(Ordering::Relaxed),
@@ -389,6 +417,34 @@ impl Shared {
         }
     }
 
+    /// Uploads each revocation at once, and now and then replaces those that the archive has lost.
+    async fn upload_revocations(self: Arc<Self>) {
+        let (mut count, mut checked_at) = (0, Instant::now());
+        loop {
+            time::sleep(ROUND_EVERY).await;
+            let known = if checked_at.elapsed() < self.pace.check {
+                count
+            } else {
+                0
+            };
+            // Nothing is written before the prefix is known to be the right one.
+            let is_usable = self.chains.borrow().is_some();
+            let Some(serials) = self.volumes.revocations_beyond(known).filter(|_| is_usable) else {
+                continue;
+            };
+
+            let uploaded = Box::pin(self.archive.add_revocations(&serials)).await;
+            let problem = uploaded
+                .err()
+                .map(|it| format!("revocations: {}", explain(&it.for_server())));
+            self.revocations_problem.lock().clone_from(&problem);
+            match problem {
+                None => (count, checked_at) = (serials.len(), Instant::now()),
+                Some(_) => time::sleep(self.pace.upload).await,
+            }
+        }
+    }
+
     /// Surveys each listing of the chains. It may take many requests, for which no upload waits.
     async fn survey(self: Arc<Self>) {
         let mut survey = Survey::default();
@@ -416,6 +472,11 @@ impl Shared {
             .place
             .kind(self.archive.0.key.as_ref(), Some(Kind::Archive))
             .await?;
+        if !self.no_encryption
+            && let Some(refusal) = refusal_of_plaintext(&self.archive).await?
+        {
+            return Err(refusal.into());
+        }
         self.archive.all_chains("").await
     }
 

@@ -35,6 +35,14 @@ impl Receipt {
         format!(" {cluster} {}\n", self.location)
     }
 
+    /// Whether this member knows of any upload to this location.
+    pub(super) async fn is_for_location(&self) -> bool {
+        self.line
+            .lock()
+            .await
+            .ends_with(&format!(" {}\n", self.location))
+    }
+
     pub(super) async fn covers(&self, cluster: ClusterId, journal: JournalId) -> bool {
         let line = self.line.lock().await;
         let last = line

@@ -8,15 +8,17 @@
 //! f600 PATH      every file whose permissions are not 644
 //! ```
 
-use std::{io::ErrorKind, path::Path};
+use std::{collections::BTreeMap, io::ErrorKind, path::Path};
 
 use super::tree::{Excludes, Tree, place};
 use crate::{
-    client::{ClientError, replay::PathMap},
+    client::{ClientError, WorkerIdentity, replay::PathMap},
     env::fs,
 };
 
 pub(in crate::client) const FILE: &str = ".dos-attributes";
+/// The permissions of a file that has no entry.
+const USUAL_MODE: u32 = 0o644;
 
 /// Empty for a directory of ordinary files.
 pub(super) fn encode(tree: &Tree) -> Vec<u8> {
@@ -27,7 +29,7 @@ pub(super) fn encode(tree: &Tree) -> Vec<u8> {
     let files = tree.files.iter().map(|(path, file)| ('f', path, file.mode));
 
     let mut content = Vec::new();
-    for (kind, path, mode) in directories.chain(files.filter(|(.., mode)| *mode != 0o644)) {
+    for (kind, path, mode) in directories.chain(files.filter(|(.., mode)| *mode != USUAL_MODE)) {
         content.extend_from_slice(format!("{kind}{mode:03o} ").as_bytes());
         content.extend_from_slice(path);
         content.push(0);
@@ -44,7 +46,13 @@ fn decode(entry: &[u8]) -> Option<(bool, u32, &[u8])> {
 }
 
 /// Applies the file to a directory that was just restored, and removes it. Returns its content.
-pub(in crate::client) fn apply(directory: &Path) -> Result<Vec<u8>, ClientError> {
+///
+/// A restore leaves all files private. Those without an entry get the usual mode only if the worker is known to be scanned: because
+/// the caller says so, or else because the file has entries.
+pub(in crate::client) fn apply(
+    directory: &Path,
+    is_scanned: Option<bool>,
+) -> Result<Vec<u8>, ClientError> {
     let file = directory.join(FILE);
     let content = match fs::read(&file) {
         Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
@@ -52,7 +60,12 @@ pub(in crate::client) fn apply(directory: &Path) -> Result<Vec<u8>, ClientError>
     };
     fs::unless_missing(fs::remove_unsynced(&file))
         .map_err(|error| ClientError::local("remove", &file, error))?;
-    remove_empty_directories(directory)?;
+    let mut tree = Tree::list(directory, &Excludes::default())?;
+    remove_empty_directories(directory, &tree)?;
+    let journals = WorkerIdentity::read(directory)?
+        .map(|it| it.journals)
+        .unwrap_or_default();
+    tree.leave_out(&Vec::from_iter(journals.into_keys()));
 
     let malformed = || {
         let why = "it is not a list of directories and permissions that this release can read";
@@ -64,7 +77,15 @@ pub(in crate::client) fn apply(directory: &Path) -> Result<Vec<u8>, ClientError>
     };
 
     // A worker that has turned the scan off since may have removed or replaced any of the paths.
-    let (map, mut modes) = (PathMap::new(directory.into()), Vec::new());
+    let map = PathMap::new(directory.into());
+    let mut modes = BTreeMap::new();
+    if is_scanned.unwrap_or(!content.is_empty()) {
+        modes.extend(
+            tree.files
+                .keys()
+                .map(|it| (place(directory, it), USUAL_MODE)),
+        );
+    }
     for entry in content.split_inclusive(|byte| *byte == 0) {
         let (is_directory, mode, path) = decode(entry).ok_or_else(malformed)?;
         map.resolve(path).map_err(|_| malformed())?;
@@ -83,7 +104,7 @@ pub(in crate::client) fn apply(directory: &Path) -> Result<Vec<u8>, ClientError>
             }
             Err(error) => return Err(ClientError::local("inspect", path, error)),
         }
-        modes.push((path, mode));
+        modes.insert(path, mode);
     }
 
     // A directory may become read-only, so its content comes first.
@@ -95,8 +116,7 @@ pub(in crate::client) fn apply(directory: &Path) -> Result<Vec<u8>, ClientError>
 }
 
 /// A replay leaves the directories of all files that the journal has ever made.
-fn remove_empty_directories(root: &Path) -> Result<(), ClientError> {
-    let tree = Tree::list(root, &Excludes::default())?;
+fn remove_empty_directories(root: &Path, tree: &Tree) -> Result<(), ClientError> {
     for path in tree.directories.keys().rev().map(|it| place(root, it)) {
         match fs::remove_dir(&path) {
             Err(error) if error.kind() != ErrorKind::DirectoryNotEmpty => {

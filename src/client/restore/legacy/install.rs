@@ -20,7 +20,7 @@ use crate::{
         restore::{
             mounts,
             options::RestoreOptions,
-            owner::{Created, Owner, give_permissions, make_dir},
+            owner::{Created, Owner, give_permissions, make_dir, make_private},
             staging::{Numbered, Staging, is_half_installed, remove, unfinished},
         },
     },
@@ -191,8 +191,10 @@ impl SharedDir {
         let existing = self.existing(&BTreeSet::new())?;
         let like = existing.first().map(|name| self.directory.join(name));
         let owner = Owner::of(like.as_ref().unwrap_or(&self.directory))?;
-        owner.give_tree(&files, false)?;
-        owner.give_tree(&journals, false)?;
+        for new in [&files, &journals] {
+            make_private(new, &self.directory)?;
+            owner.give_tree(new, false)?;
+        }
         for name in &existing {
             let new = [&files, &journals].map(|directory| directory.join(name));
             for new in new.iter().filter(|new| fs::exists(new).unwrap_or_default()) {

@@ -32,7 +32,7 @@ use crate::{
             listed::Listed,
             mounts,
             options::RestoreOptions,
-            owner::{Created, Owner, give_permissions, make_dir, nearest},
+            owner::{Created, Owner, give_permissions, make_dir, make_private, nearest},
             staging::lock_if_used,
             staging::{Numbered, remove},
         },
@@ -175,22 +175,34 @@ impl TargetDir {
         }
     }
 
-    /// Gives the new content to the owner of the directory, or of the one around it.
+    /// Gives the new content to the owner of the directory, or of the one around it, and opens it no wider than it was. Only a
+    /// volume's files have their own groups and modes.
     pub(in crate::client::restore) fn give(
         &self,
         files: &Path,
-        keeps_groups: bool,
+        is_volume: bool,
     ) -> Result<(), ClientError> {
-        if !self.is_there()? {
-            return Owner::of(&self.parent)?.give_tree(files, keeps_groups);
+        if !is_volume {
+            make_private(files, &self.directory)?;
         }
+        if !self.is_there()? {
+            return Owner::of(&self.parent)?.give_tree(files, is_volume);
+        }
+        let root = fs::metadata(files).map_err(|e| ClientError::local("inspect", files, e))?;
         let owner = Owner::of(&self.directory)?;
         owner.give(files)?;
-        owner.give_tree(files, keeps_groups)?;
+        owner.give_tree(files, is_volume)?;
         if !self.stays {
             owner.give_group(files)?;
         }
-        give_permissions(&self.directory, files, keeps_groups)
+        give_permissions(&self.directory, files, is_volume)?;
+
+        if is_volume {
+            let directory = if self.stays { &self.directory } else { files };
+            format::close_like(directory, files, (root.mode(), root.gid()))
+                .map_err(|e| ClientError::local("change the mode of", directory, e))?;
+        }
+        Ok(())
     }
 
     /// Makes `files`, which is durable, the new content. Returns what could not be removed of the old one.

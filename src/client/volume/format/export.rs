@@ -30,7 +30,7 @@ pub(crate) enum Content {
     /// Destroys the volume, and needs no space.
     Move,
     Copy,
-    /// The same, into a directory that keeps its group, its mode and its ACLs.
+    /// The same, into a directory that keeps its group and its ACLs, and is opened no wider.
     CopyBelow,
 }
 
@@ -96,6 +96,7 @@ pub(crate) fn export(
         let failed = |e| ClientError::local("set the attributes of", &path, e);
         if number == ROOT && content == Content::CopyBelow {
             set_user(&inode, to).map_err(failed)?;
+            close_like(to, to, (inode.mode, inode.group)).map_err(failed)?;
             continue;
         }
 
@@ -120,6 +121,29 @@ pub(crate) fn export(
     }
     dropped.notes().for_each(|note| tracing::warn!("{note}"));
     Ok(tree.files())
+}
+
+/// Closes an existing `directory` to the users who could not enter the volume's top directory, which had this mode and group. If
+/// the directory is another user's, the entries of `content` are closed instead.
+pub(crate) fn close_like(
+    directory: &Path,
+    content: &Path,
+    (mode, group): (u32, u32),
+) -> io::Result<()> {
+    // Whoever could enter keeps the right to write: it reveals nothing.
+    let kept = |bits: u32| if bits & 1 == 0 { 0 } else { bits & 7 | 2 };
+    let of_group = if fs::metadata(directory)?.gid() == group {
+        mode >> 3
+    } else {
+        mode
+    };
+    let allowed = kept(of_group) << 3 | kept(mode);
+    if !fs::restrict(directory, allowed)? {
+        for name in fs::list_dir(content)? {
+            fs::restrict(&content.join(name), allowed)?;
+        }
+    }
+    Ok(())
 }
 
 /// Gives a file the mode and the attributes of an `old` one that it replaces. Where the old one has
@@ -169,10 +193,10 @@ fn create(inode: &Inode, data: &Path, path: &Path, content: Content) -> io::Resu
             Mode::RUSR,
             0,
         )?),
-        _ if !fs::exists(data)? => fs::open_or_create(path).map(drop),
+        _ if !fs::exists(data)? => fs::open_or_create_private(path).map(drop),
         _ if content == Content::Move => fs::rename_unsynced(data, path),
         _ => {
-            let (from, to) = (fs::open(data)?, fs::open_or_create(path)?);
+            let (from, to) = (fs::open(data)?, fs::open_or_create_private(path)?);
             to.set_len(from.metadata()?.len())?;
             read_data(&from, |at, block| fs::write_all_at(&to, block, at))
         }

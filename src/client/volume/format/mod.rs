@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 
 pub(crate) use checksums::TableChecksums;
 pub(crate) use export::read_data;
-pub(crate) use export::{Content, LOSSES, copy_permissions, copy_xattrs, export};
+pub(crate) use export::{Content, LOSSES, close_like, copy_permissions, copy_xattrs, export};
 pub(crate) use plain_xattrs::Dropped;
 pub(crate) use slots::Slot;
 pub(crate) use slots::body as slot_body;
