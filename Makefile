@@ -381,6 +381,7 @@ sim sim-soak: runner sim-build
 	$(LIMITED) $(DOS_SIM) --seeds 0..20 --seconds 20 --mutation ack_before_sync --expect-violation
 	$(LIMITED) $(DOS_SIM) --seeds 0..20 --seconds 20 --mutation releases_early --expect-violation
 	$(LIMITED) $(DOS_SIM) --seeds 0..20 --seconds 20 --mutation fold_drops_truncation --expect-violation
+	$(LIMITED) $(DOS_SIM) --seeds 0..20 --seconds 20 --mutation applies_differently --expect-violation
 
 # Ten minutes of real faults on real processes, as root: each node has a network and a disk of its own.
 jepsen: jepsen-program ## inject real faults for ten minutes

@@ -25,6 +25,8 @@ pub(crate) enum Bug {
     ReleasesEarly,
     /// A snapshot reuses a file of an interrupted transfer without syncing it.
     ReusedFileNotSynced,
+    /// Now and then a member applies a command with another date than the others do.
+    AppliesDifferently,
     /// `run` answers an `fsync` before the cluster has the data.
     #[cfg(feature = "cli")]
     FsyncReturnsEarly,
@@ -59,6 +61,7 @@ pub(crate) fn has(bug: Bug) -> bool {
             "purge-too-far" => Bug::PurgeTooFar,
             "fold-drops-record" => Bug::FoldDropsRecord,
             "fold-drops-truncation" => Bug::FoldDropsTruncation,
+            "applies-differently" => Bug::AppliesDifferently,
             "releases-early" => Bug::ReleasesEarly,
             "reused-file-not-synced" => Bug::ReusedFileNotSynced,
             #[cfg(feature = "cli")]

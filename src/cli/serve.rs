@@ -239,6 +239,7 @@ fn fatal(fault: &Fault) -> Failure {
                     false => "add --insecure (in a file: insecure = true), if you trust everybody on that network, or to upgrade a running cluster that has no TLS",
                 })
         }
+        Fault::OldMember(_) => Failure::usage(fault.to_string()),
         Fault::Certificate(why) => Failure::usage(why),
         _ => Failure::error(fault.to_string()),
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
-use tonic::{Code, Request, Status, Streaming};
+use tonic::{Request, Streaming};
 
 use super::{
     Client, ClientError, Effect, Tried,
@@ -24,8 +24,6 @@ const SILENCE_MAX: Duration = Duration::from_mins(1);
 /// A member checks an image at least so fast.
 #[cfg(feature = "cli")]
 const CHECKED_BYTES_PER_S: u64 = 1 << 20;
-const OLDER: &str = "this server's version does not support backups: upgrade it";
-
 /// An image, and the member that has it.
 #[derive(Debug, Clone)]
 pub struct BackupSource {
@@ -51,13 +49,6 @@ pub enum BackupPart {
     Data(Bytes),
     /// The caller has the same file already.
     Same,
-}
-
-fn failure(status: &Status) -> Failure {
-    match status.code() {
-        Code::Unimplemented => Failure::new(FailureKind::BadRequest, Effect::None, OLDER),
-        _ => Failure::of(status),
-    }
 }
 
 impl Client {
@@ -136,7 +127,7 @@ impl Client {
         let mut stub = stub!(BackupsClient, channel);
         match time::timeout(MAKE_WITHIN, stub.begin(request)).await {
             Ok(Ok(image)) => Ok(image.into_inner()),
-            Ok(Err(status)) => Err(failure(&status)),
+            Ok(Err(status)) => Err(Failure::of(&status)),
             Err(_) => Err(Failure::timeout(MAKE_WITHIN)),
         }
     }
@@ -161,7 +152,7 @@ impl Client {
         let mut stub = stub!(BackupsClient, channel);
         let answer = match time::timeout(SILENCE_MAX, stub.read(request)).await {
             Ok(Ok(parts)) => Ok(parts.into_inner()),
-            Ok(Err(status)) => Err(failure(&status)),
+            Ok(Err(status)) => Err(Failure::of(&status)),
             Err(_) => Err(Failure::timeout(SILENCE_MAX)),
         };
         match answer {
@@ -191,7 +182,7 @@ impl Client {
         let mut stub = stub!(BackupsClient, channel);
         let failure = match time::timeout(limit, stub.check(request)).await {
             Ok(Ok(checked)) => return Ok(checked.into_inner().corruption),
-            Ok(Err(status)) => failure(&status),
+            Ok(Err(status)) => Failure::of(&status),
             Err(_) => Failure::timeout(limit),
         };
         Err(failure.into_error_at("check a backup", &source.address, limit))
@@ -224,7 +215,7 @@ impl Client {
         let mut stub = stub!(BackupsClient, channel);
         let failure = match time::timeout(limit, stub.end(request)).await {
             Ok(Ok(_)) => return Ok(()),
-            Ok(Err(status)) => failure(&status),
+            Ok(Err(status)) => Failure::of(&status),
             Err(_) => Failure::timeout(limit),
         };
         Err(failure.into_error_at("end a backup", &source.address, limit))
@@ -252,7 +243,7 @@ impl BackupFileReader {
                 let why = "part of the file was corrupted in transit";
                 Failure::new(FailureKind::Damaged, Effect::None, why)
             }
-            Some(Some(Err(status))) => failure(&status),
+            Some(Some(Err(status))) => Failure::of(&status),
             None => Failure::timeout(SILENCE_MAX),
         };
         Err(part.into_error_at(&self.what, &self.address, SILENCE_MAX))

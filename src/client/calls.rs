@@ -13,7 +13,7 @@ use crate::{
     domain::{
         Addresses, BeginFold, CheckpointId, CommitCheckpoint, Epoch, JobName, JournalName,
         JournalRef, Offset, OpenWorker, PruneJournal, Rejected, RemoveWorker, RestorePoint,
-        Retention, SetRetention, TakenOver, Takeover, Truncate, WorkerRef, checkpoint::DISCARDED,
+        Retention, SetRetention, TakenOver, Takeover, Truncate, WorkerRef,
     },
     env::time::{self, Instant},
     pb::{
@@ -495,7 +495,7 @@ impl Client {
                 answer => answer?.0,
             };
             if answer.discarded_at > *discarded_at.get_or_insert(answer.discarded_at) {
-                return Err(failed(DISCARDED.into()));
+                return Err(ClientError::CheckpointDiscarded { what });
             }
             if answer.reached || Instant::now() >= deadline {
                 return Ok(answer);

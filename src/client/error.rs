@@ -3,7 +3,8 @@
 use std::{fmt, io, path::PathBuf, sync::Arc, time::Duration};
 
 use crate::{
-    codec::{ops::OpError, wire::DENIED},
+    codec::ops::OpError,
+    domain::checkpoint::DISCARDED,
     domain::{Epoch, FencingToken, JournalName, JournalRef, Offset, Rejected, WorkerRef},
 };
 
@@ -175,6 +176,41 @@ pub enum ClientError {
         /// What does not fit, and what would.
         why: String,
     },
+    /// The servers do not allow this call to this certificate, or to this user.
+    #[error("cannot {what}: {why}")]
+    Denied {
+        /// What was to be done.
+        what: String,
+        /// What is lacking.
+        why: String,
+        /// Whether an earlier attempt may have been carried out.
+        effect: Effect,
+    },
+    /// The checkpoint that a call waits for will never be confirmed.
+    #[error("cannot {what}: {DISCARDED}")]
+    CheckpointDiscarded {
+        /// What was to be done.
+        what: String,
+    },
+    /// A server is sending files to as many hosts as it can.
+    #[error("cannot {what}: too many hosts are waiting; try again later")]
+    TooManyReaders {
+        /// What was to be done.
+        what: String,
+    },
+    /// A restore does not fit on its disk.
+    #[error(
+        "cannot use {}: there is room for {free} bytes on its disk, but the restore needs at least {needed}; \
+         make room, or choose a directory on a larger disk", .path.display()
+    )]
+    NoRoom {
+        /// The directory.
+        path: PathBuf,
+        /// In bytes.
+        free: u64,
+        /// In bytes.
+        needed: u64,
+    },
     /// There is no such worker; most likely the name is mistyped.
     #[error("worker {worker} is not known: {there}")]
     NoSuchWorker {
@@ -339,6 +375,7 @@ impl ClientError {
             | Self::NotReady { effect, .. }
             | Self::Timeout { effect, .. }
             | Self::Failed { effect, .. }
+            | Self::Denied { effect, .. }
             | Self::BadAnswer { effect, .. } => *effect,
             Self::CannotConnect { .. }
             | Self::Overloaded { .. }
@@ -349,6 +386,9 @@ impl ClientError {
             | Self::MalformedJournal { .. }
             | Self::NotStartable { .. }
             | Self::JournalCut { .. }
+            | Self::CheckpointDiscarded { .. }
+            | Self::TooManyReaders { .. }
+            | Self::NoRoom { .. }
             | Self::LocalState { .. } => Effect::None,
             Self::TailMismatch { .. }
             | Self::Superseded { .. }
@@ -362,8 +402,10 @@ impl ClientError {
     #[must_use]
     pub fn kind(&self) -> ErrorKind {
         match self {
-            _ if self.is_denied() => ErrorKind::Rejected,
             Self::Rejected { .. }
+            | Self::Denied { .. }
+            | Self::CheckpointDiscarded { .. }
+            | Self::TooManyReaders { .. }
             | Self::Refused { .. }
             | Self::NoSuchWorker { .. }
             | Self::Superseded { .. }
@@ -386,6 +428,7 @@ impl ClientError {
             | Self::JournalCut { .. }
             | Self::Closed { .. }
             | Self::Local { .. }
+            | Self::NoRoom { .. }
             | Self::LocalState { .. } => ErrorKind::Other,
             Self::AfterTakeover { source, .. } => source.kind(),
         }
@@ -416,7 +459,7 @@ impl ClientError {
     /// Whether the certificate does not allow the call, whatever earlier attempts may have done.
     #[must_use]
     pub fn is_denied(&self) -> bool {
-        matches!(self, Self::Refused { why, .. } | Self::Failed { reason: why, .. } if why.starts_with(DENIED))
+        matches!(self, Self::Denied { .. })
     }
 
     /// A file or directory that cannot be used as it is, and what to do `next`.

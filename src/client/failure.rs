@@ -30,6 +30,8 @@ pub(super) enum FailureKind {
     BadRequest,
     /// The client lacks the role that the call needs.
     Denied,
+    /// Refused for a cause that has an error of its own.
+    RefusedFor(pb::RefusalCause),
     /// The client or the node refused the other's handshake; another node may be set up better.
     Untrusted,
     /// The node could not be reached; the call was never sent.
@@ -114,12 +116,16 @@ impl Failure {
             Ok(pb::Effect::None) => Effect::None,
             _ => Effect::Unknown,
         };
+        let cause = detail.cause();
         let kind = match ErrorCode::of(&detail) {
             Some(ErrorCode::Rejected) => match detail.rejected.map(Rejected::try_from) {
                 Some(Ok(rejected)) => FailureKind::Rejected(Box::new(rejected)),
                 // A reason that only a newer version knows; the node's text is still there.
                 _ => FailureKind::BadRequest,
             },
+            Some(ErrorCode::Refused) if cause != pb::RefusalCause::Other => {
+                FailureKind::RefusedFor(cause)
+            }
             Some(ErrorCode::Denied) => FailureKind::Denied,
             Some(ErrorCode::BadRequest) => FailureKind::BadRequest,
             Some(
@@ -182,7 +188,10 @@ impl Failure {
     /// effect as doing it once.
     pub(super) fn may_retry(&self, repeatable: bool) -> bool {
         match self.kind {
-            FailureKind::Rejected(_) | FailureKind::BadRequest | FailureKind::Denied => false,
+            FailureKind::Rejected(_)
+            | FailureKind::BadRequest
+            | FailureKind::Denied
+            | FailureKind::RefusedFor(_) => false,
             // Refused, for a reason that another attempt would meet again.
             FailureKind::Failed if self.effect == Effect::None => false,
             _ => repeatable || self.effect == Effect::None,
@@ -220,8 +229,16 @@ impl Failure {
             FailureKind::BadRequest if effect == Effect::None => {
                 ClientError::BadRequest { what, why: reason }
             }
-            FailureKind::Denied if effect == Effect::None => {
-                ClientError::Refused { what, why: reason }
+            FailureKind::Denied => ClientError::Denied {
+                what,
+                why: reason,
+                effect,
+            },
+            FailureKind::RefusedFor(pb::RefusalCause::CheckpointDiscarded) => {
+                ClientError::CheckpointDiscarded { what }
+            }
+            FailureKind::RefusedFor(pb::RefusalCause::TooManyReaders) => {
+                ClientError::TooManyReaders { what }
             }
             FailureKind::Untrusted if effect == Effect::None => ClientError::Refused {
                 what,
@@ -258,7 +275,7 @@ impl Failure {
             FailureKind::Failed
             | FailureKind::BadRequest
             | FailureKind::Damaged
-            | FailureKind::Denied
+            | FailureKind::RefusedFor(_)
             | FailureKind::Untrusted
             | FailureKind::DiskFull => ClientError::Failed {
                 what,
@@ -284,7 +301,7 @@ impl Failure {
             FailureKind::Connect => 0,
             FailureKind::Lost | FailureKind::OtherCluster => 1,
             FailureKind::Timeout | FailureKind::Untrusted => 2,
-            FailureKind::BadAnswer | FailureKind::Failed => 3,
+            FailureKind::BadAnswer | FailureKind::Failed | FailureKind::RefusedFor(_) => 3,
             FailureKind::Overloaded => 4,
             FailureKind::NotReady => 5,
             FailureKind::Damaged => 6,
@@ -321,6 +338,7 @@ mod tests {
             code: "rejected".into(),
             rejected: Some((&rejected).into()),
             leader_address: String::new(),
+            cause: 0,
         };
         let failure = Failure::of(&with_detail(Code::FailedPrecondition, &detail));
         assert_eq!(failure.kind, FailureKind::Rejected(Box::new(rejected)));
@@ -335,6 +353,7 @@ mod tests {
             code: code.into(),
             rejected: None,
             leader_address: String::new(),
+            cause: 0,
         };
         let lost = detail(pb::Effect::Unknown, "leader_lost");
         let lost = Failure::of(&with_detail(Code::Unavailable, &lost));

@@ -101,14 +101,12 @@ impl Client {
         Ok(unary!(self, plan, JobsClient.roll_back(request))?.0)
     }
 
-    /// Returns a job's savepoints and its last rollback. A cluster before 0.5.0 has neither.
+    /// Returns a job's savepoints and its last rollback.
     ///
     /// # Errors
     /// `Rejected` with `UnknownJob`; or as any call.
     pub async fn job_details(&self, job: &JobName) -> Result<pb::JobDetailsResponse, ClientError> {
-        if !self.can_roll_back(job).await? {
-            return Ok(pb::JobDetailsResponse::default());
-        }
+        self.version_for(job).await?;
         let plan = self.plan_read(format!("read job {job}"), Floor::Linearizable);
         let request = pb::JobDetailsRequest {
             job: job.to_string(),
@@ -116,15 +114,17 @@ impl Client {
         Ok(unary!(self, plan, JobsClient.stat(request))?.0)
     }
 
-    /// Whether all servers know the calls of this file.
-    pub(crate) async fn can_roll_back(&self, job: &JobName) -> Result<bool, ClientError> {
-        Ok(self.version_for(job).await? >= ClusterVersion::JOBS)
-    }
-
-    /// The cluster's version, as a caller with access to one job can read it; 0 before 0.5.0.
+    /// The cluster's version, as a caller with access to one job can read it. Refuses servers that are too old.
     pub(crate) async fn version_for(&self, job: &JobName) -> Result<ClusterVersion, ClientError> {
         let line = self.line(job, Floor::Linearizable).await?;
-        Ok(ClusterVersion(line.cluster_version))
+        let version = ClusterVersion(line.cluster_version);
+        if version < ClusterVersion::OLDEST_SERVED {
+            return Err(ClientError::Refused {
+                what: format!("use job {job}"),
+                why: "the servers run a release before 0.6.0, which this client does not support: upgrade them first".into(),
+            });
+        }
+        Ok(version)
     }
 
     /// The restore point of a worker after a rollback. Refuses a rollback that is known to be over.
@@ -171,12 +171,6 @@ impl Client {
         rollback_epoch: u64,
         options: TakeoverOptions,
     ) -> Result<TakenOver, ClientError> {
-        // Servers of 0.5.0 cannot decide this. The expected epoch protects the client's check.
-        if self.version_for(&worker.job).await? < ClusterVersion::ROLLBACKS {
-            self.rollback_point(worker, rollback_epoch).await?;
-            return self.takeover_with(worker, options).await;
-        }
-
         let what = format!("restore worker {worker} for rollback {rollback_epoch}");
         let plan = self.plan(what.clone(), options.expected_epoch.is_some());
         let join = pb::JoinRollback::from(JoinRollback {

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, future::Future};
 
 use futures::{StreamExt, stream::BoxStream};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::{
     Client, ClientError, Floor,
@@ -25,23 +25,15 @@ use crate::{
 /// The parts of a list, and their place on a connection.
 type Parts<T> = (BoxStream<'static, Result<T, Status>>, Option<Place>);
 
-/// Gathers the parts of a list; each is a `$part` with its entries in `$entries`. A node of a version without `$scan` gives all of it
-/// in one answer.
+/// Gathers the parts of a list; each is a `$part` with its entries in `$entries`.
 macro_rules! gather {
-    ($self:ident, $plan:expr, $stub:ident.$scan:ident or $list:ident($message:expr) -> $part:ident.$entries:ident) => {{
+    ($self:ident, $plan:expr, $stub:ident.$scan:ident($message:expr) -> $part:ident.$entries:ident) => {{
         let message = $message;
         let open = |call: NodeCall| {
-            let (scan, list) = (call.request(message.clone()), call.request(message.clone()));
+            let scan = call.request(message.clone());
             async move {
-                let mut node = stub!($stub, call.channel);
-                match node.$scan(scan).await {
-                    Ok(parts) => Ok((parts.into_inner().boxed(), call.place)),
-                    Err(status) if status.code() == Code::Unimplemented => {
-                        let whole = node.$list(list).await?.into_inner();
-                        Ok((futures::stream::iter([Ok(whole)]).boxed(), None))
-                    }
-                    Err(status) => Err(status),
-                }
+                let parts = stub!($stub, call.channel).$scan(scan).await?;
+                Ok((parts.into_inner().boxed(), call.place))
             }
         };
         let join = |all: &mut pb::$part, mut part: pb::$part| {
@@ -77,7 +69,7 @@ impl Client {
             floor: Some(floor.into()),
         };
         let plan = self.plan_read("list workers", floor);
-        Ok(gather!(self, plan, WorkersClient.scan or list(request) -> ListWorkersResponse.workers)?.0)
+        Ok(gather!(self, plan, WorkersClient.scan(request) -> ListWorkersResponse.workers)?.0)
     }
 
     /// Lists all jobs, or one, with their sizes, recovery lines and retentions.
@@ -94,7 +86,7 @@ impl Client {
             floor: Some(floor.into()),
         };
         let plan = self.plan_read("list jobs", floor);
-        Ok(gather!(self, plan, JobsClient.scan or list(request) -> ListJobsResponse.jobs)?.0)
+        Ok(gather!(self, plan, JobsClient.scan(request) -> ListJobsResponse.jobs)?.0)
     }
 
     /// Lists the journals of a job or of one worker, or all journals.
@@ -114,7 +106,7 @@ impl Client {
             floor: Some(floor.into()),
         };
         let plan = self.plan_read("list journals", floor);
-        Ok(gather!(self, plan, JournalsClient.scan or list(request) -> ListJournalsResponse.journals)?.0)
+        Ok(gather!(self, plan, JournalsClient.scan(request) -> ListJournalsResponse.journals)?.0)
     }
 
     /// Lists the checkpoints of one worker, or of all workers of a job.
@@ -133,7 +125,7 @@ impl Client {
             floor: Some(floor.into()),
         };
         let plan = self.plan_read(format!("list checkpoints of job {job}"), floor);
-        Ok(gather!(self, plan, CheckpointsClient.scan or list(request) -> ListCheckpointsResponse.checkpoints)?.0)
+        Ok(gather!(self, plan, CheckpointsClient.scan(request) -> ListCheckpointsResponse.checkpoints)?.0)
     }
 
     /// Lists the endpoints of one worker, of a job, or of all workers; leaves out workers that have none.
@@ -154,7 +146,7 @@ impl Client {
         };
         let plan = self.plan_read("list endpoints", floor);
         let what = plan.what.clone();
-        let (listed, node) = gather!(self, plan, WorkersClient.scan_endpoints or list_endpoints(request) -> ListEndpointsResponse.endpoints)?;
+        let (listed, node) = gather!(self, plan, WorkersClient.scan_endpoints(request) -> ListEndpointsResponse.endpoints)?;
         let endpoints = listed.endpoints.into_iter();
         let endpoints = endpoints
             .map(wire::worker_endpoint_from_pb)

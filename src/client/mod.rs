@@ -177,7 +177,7 @@ impl Client {
     }
 
     /// Creates a client that speaks only TLS. `identity` is a file from `dos-cluster certs issue`, or a folder with `tls.crt`, `tls.key`
-    /// and `ca.crt`. It is read again for each new connection. A call that its role does not allow fails with `Refused`.
+    /// and `ca.crt`. It is read again for each new connection. A call that its role does not allow fails with `Denied`.
     ///
     /// # Errors
     /// As [`new`](Self::new).

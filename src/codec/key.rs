@@ -39,7 +39,7 @@ pub enum KeyKind {
 }
 
 /// Single records. Persisted: never renumber, never reuse.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum MetaItem {
     /// The counters of the state.
@@ -51,7 +51,7 @@ pub enum MetaItem {
 }
 
 /// A key, decoded.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Key {
     /// A journal's record.
     Journal(JournalId),

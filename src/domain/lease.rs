@@ -48,8 +48,30 @@ pub(crate) struct Lease {
     pub(crate) control: Option<pb::Control>,
     pub(crate) repairs: Vec<pb::RepairStat>,
     pub(crate) deploys: Option<pb::Deploys>,
-    pub(crate) old_hosts: Vec<Runner>,
     pub(crate) usage: Option<pb::FileUsage>,
+}
+
+/// The first 24 bits in the id of a runner since release 0.4.0. Servers of 0.6.0 refuse extended attributes without them.
+const MARK: u64 = 0xD0_5A_77;
+const RANDOM_BITS: u32 = 40;
+
+impl Runner {
+    /// An id for a runner of this release.
+    pub(crate) fn marked_id(random: u64) -> u64 {
+        MARK << RANDOM_BITS | random >> (u64::BITS - RANDOM_BITS)
+    }
+
+    /// Whether its release cannot read a volume with extended attributes.
+    #[cfg(feature = "server")]
+    pub(crate) fn is_too_old(&self) -> bool {
+        self.id >> RANDOM_BITS != MARK
+    }
+}
+
+/// The host in the name of a runner, which also has its process.
+#[cfg(feature = "cli")]
+pub(crate) fn host_of(runner: &str) -> &str {
+    runner.split(" (").next().unwrap_or(runner)
 }
 
 impl Lease {
@@ -68,7 +90,6 @@ impl Lease {
     pub(crate) fn drop_silent(&mut self, now_unix_ms: u64) {
         let since = now_unix_ms.saturating_sub(STANDBY_SILENCE_MS_MAX);
         self.standbys.retain(|it| it.seen_unix_ms >= since);
-        self.forget_old_hosts(now_unix_ms);
         self.repairs.retain(|it| it.at_unix_ms >= since);
         if let Some(copies) = self.copies.as_mut().filter(|it| it.offered_unix_ms < since) {
             copies.offer = None;
@@ -266,7 +287,7 @@ impl State {
 }
 
 message! { Runner = pb::Runner { id, host, lease_ms, guarded, caught_up, seen_unix_ms, until_ms, sends_consent, halts } }
-message! { Lease = pb::Lease { holder, revision, standbys, copies, control, repairs, deploys, old_hosts, usage } }
+message! { Lease = pb::Lease { holder, revision, standbys, copies, control, repairs, deploys, usage } }
 
 impl Field<pb::Runner> for Runner {
     fn to_pb(&self) -> pb::Runner {

@@ -85,10 +85,6 @@ const _: () = assert!(
     "beside the newest checkpoint and the recovery line there is one to drop"
 );
 
-/// Why a busy server refuses `ReadFiles`. Released servers give this refusal no code of its own.
-#[cfg(feature = "server")]
-pub(crate) const TOO_MANY_READERS: &str = "too many hosts are waiting";
-
 /// How fast a host's scrub has a server read its disk.
 #[cfg(feature = "server")]
 pub(crate) const SCRUB_BYTES_PER_SECOND: u64 = 32 << 20;

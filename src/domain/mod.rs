@@ -18,7 +18,6 @@ pub mod legacy;
 pub mod limits;
 pub mod member;
 pub mod offset;
-pub(crate) mod old_hosts;
 pub mod recovery_line;
 pub mod rejected;
 pub mod retention;

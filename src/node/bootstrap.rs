@@ -94,6 +94,11 @@ async fn candidate(context: &NodeContext, address: &str) -> Result<Candidate, No
             cluster: status.cluster_id,
         });
     }
+    if version_of(&probed) < ClusterVersion::OLDEST_SERVED {
+        return Err(peer(
+            "it runs a release before 0.6.0; install the release that the others run".into(),
+        ));
+    }
     Ok(Candidate {
         client_address: address.to_owned(),
         peer_address: status.peer_address,

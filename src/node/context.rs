@@ -332,9 +332,13 @@ impl NodeContext {
         // IMPORTANT: before the first call is served, for connections were accepted without knowing the revocations.
         self.security.follow(group.view());
         // The node's last known address is in its state, so this comes after the log is applied; the group answers nothing yet.
-        if let Err(copy) = super::bootstrap::refuse_a_copy(self, identity, &group).await {
+        let may_start = async {
+            super::bootstrap::refuse_a_copy(self, identity, &group).await?;
+            super::tasks::cluster_version::refuse_old_members(self, &group).await
+        };
+        if let Err(fault) = Box::pin(may_start).await {
             group.stop().await;
-            return Err(copy);
+            return Err(fault);
         }
         group.tell_own_addresses(self.as_member(identity.node));
         super::tasks::disk_space::look_at_start(self, &group, identity.node).await;

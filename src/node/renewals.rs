@@ -7,7 +7,7 @@ use tonic::Status;
 
 use super::{router::Router, status::NodeError};
 use crate::{
-    domain::{ChangeLease, ChangeLeases, Command},
+    domain::{ChangeLease, ChangeLeases, Command, Outcome},
     env::{
         task,
         time::{self, Instant},
@@ -81,7 +81,10 @@ async fn propose(router: Router, mut batch: Vec<Waiting>) {
     let decided = Box::pin(router.propose(command, until))
         .await
         .and_then(|proposed| {
-            let answers = proposed.answer?.into_leases();
+            let answers = match proposed.answer? {
+                Outcome::Leases(all) => Some(all),
+                _ => None,
+            };
             answers
                 .filter(|it| it.len() == callers.len())
                 .ok_or_else(|| NodeError::LeaderLost {
@@ -91,7 +94,10 @@ async fn propose(router: Router, mut batch: Vec<Waiting>) {
     let answers = match decided.map_err(Status::from) {
         Ok(answers) => answers
             .into_iter()
-            .map(|it| it.map_err(|why| NodeError::from(why).into()))
+            .map(|it| {
+                it.map(Into::into)
+                    .map_err(|why| NodeError::from(why).into())
+            })
             .collect(),
         Err(failure) => vec![Err(failure); callers.len()],
     };

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     codec::wire::{ErrorCode, detail_of, outcome_from_pb, outcome_to_pb},
-    domain::{Command, NodeId},
+    domain::{ClusterVersion, Command, NodeId, Outcome},
     env::{
         net,
         time::{self, Instant},
@@ -121,13 +121,14 @@ impl Router {
                 header: Some(self.group.peers().header(leader)),
                 command: Some(wire.clone()),
             };
+            let read_old = command.reader_of_old();
             async move {
                 match client.propose(request).await {
                     Ok(response) => {
                         let response = response.into_inner();
                         let answer = outcome_from_pb(response.outcome).map_err(NodeError::from);
                         Attempt::Done(answer.map(|answer| Proposed {
-                            answer,
+                            answer: answer.map(read_old),
                             log_index: response.log_index,
                         }))
                     }
@@ -303,7 +304,13 @@ fn settle_status<T>(status: &Status) -> Attempt<T> {
 }
 
 /// Converts the decision on a forwarded command to a message.
-pub(super) fn propose_response(proposed: Proposed) -> pb::ProposeResponse {
+pub(super) fn propose_response(
+    mut proposed: Proposed,
+    version: ClusterVersion,
+) -> pb::ProposeResponse {
+    if version < ClusterVersion::HASHED_CHANGES {
+        proposed.answer = proposed.answer.map(Outcome::into_old);
+    }
     pb::ProposeResponse {
         outcome: Some(outcome_to_pb(proposed.answer)),
         log_index: proposed.log_index,

@@ -7,7 +7,7 @@ use tonic::{Code, Status};
 use crate::{
     codec::{
         CodecError,
-        wire::{DENIED, ErrorCode, attach_detail, detail_of},
+        wire::{ErrorCode, attach_detail, detail_of},
     },
     domain::{
         Rejected,
@@ -165,6 +165,9 @@ pub enum NodeError {
     /// A membership change, or a transfer, makes no sense; nothing has happened.
     #[error("{0}")]
     Refused(String),
+    /// The same, with a cause on which clients act.
+    #[error("{1}")]
+    RefusedFor(pb::RefusalCause, String),
     /// Raft refused a membership change, or part of it.
     #[error("{0}")]
     Membership(String),
@@ -187,7 +190,7 @@ pub enum NodeError {
     )]
     RaftStopped(String),
     /// The caller lacks the role that the call needs.
-    #[error("{DENIED}{0}")]
+    #[error("permission denied: {0}")]
     Denied(String),
 }
 
@@ -211,6 +214,7 @@ fn effect(error: &NodeError) -> pb::Effect {
         | NodeError::InitUnderWay { .. }
         | NodeError::NoCandidate { .. }
         | NodeError::Refused(_)
+        | NodeError::RefusedFor(..)
         | NodeError::Denied(_)
         | NodeError::NoRoom { .. }
         | NodeError::Overloaded { .. } => pb::Effect::None,
@@ -250,7 +254,9 @@ fn code(error: &NodeError) -> (Code, ErrorCode) {
         NodeError::Peer { .. } | NodeError::NoCandidate { .. } => {
             (Code::Unavailable, ErrorCode::Peer)
         }
-        NodeError::Refused(_) => (Code::FailedPrecondition, ErrorCode::Refused),
+        NodeError::Refused(_) | NodeError::RefusedFor(..) => {
+            (Code::FailedPrecondition, ErrorCode::Refused)
+        }
         NodeError::Membership(_) => (Code::FailedPrecondition, ErrorCode::Membership),
         NodeError::Overloaded { .. } => (Code::ResourceExhausted, ErrorCode::Overloaded),
         // Unavailable: clients that do not know the code try again.
@@ -266,8 +272,13 @@ impl From<NodeError> for Status {
             NodeError::Rejected(rejected) => Some(rejected.into()),
             _ => None,
         };
+        let cause = match &error {
+            NodeError::RefusedFor(cause, _) => *cause,
+            _ => pb::RefusalCause::Other,
+        };
         let detail = pb::ErrorDetail {
             rejected,
+            cause: cause.into(),
             ..stable.detail(effect(&error))
         };
         let mut status = Self::new(status, error.to_string());

@@ -15,6 +15,7 @@ use tonic::{Request, Status};
 use super::{
     context::{ActiveNode, NodeContext},
     status::NodeError,
+    tasks::cluster_version,
 };
 use crate::{
     codec::wire::{CLUSTER_HEADER, ErrorCode, unavailable},
@@ -107,7 +108,9 @@ pub(super) fn check_serving(
     request: Request<()>,
 ) -> Result<Request<()>, Status> {
     let request = check_cluster(context, request)?;
-    replacement(context).map_or(Ok(request), |why| Err(NodeError::Unfit(why).into()))
+    let obstacle =
+        replacement(context).or_else(|| cluster_version::too_old(&*context.active().ok()?));
+    obstacle.map_or(Ok(request), |why| Err(NodeError::Unfit(why).into()))
 }
 
 /// Watches for the retirement of this cluster as long as `active` runs; then ends all streams, and remembers it for the next start,

@@ -5,7 +5,7 @@
 use crate::{
     client::{Client, Effect},
     console::{Exit, Failure, Progress, output::whoami},
-    domain::{WorkerRef, old_hosts::host_of},
+    domain::{WorkerRef, lease::host_of},
     env::{
         rng,
         time::{self, Duration, Instant},

@@ -485,7 +485,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             }
             Err(SendError::Refused(status)) => {
                 // A file that does not match its checksum may have changed here since that was taken.
-                if status.message().starts_with(DAMAGED) || status.code() == tonic::Code::DataLoss {
+                if status.metadata().contains_key(DAMAGED) || status.code() == tonic::Code::DataLoss
+                {
                     self.transfers.doubt(image);
                 }
                 status

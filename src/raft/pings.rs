@@ -11,7 +11,7 @@ use std::{
 };
 
 use tokio::sync::watch;
-use tonic::{Code, Request, Status, metadata::MetadataMap, transport::Channel};
+use tonic::{Request, Status, metadata::MetadataMap, transport::Channel};
 
 use super::{
     clocks::Clocks,
@@ -350,14 +350,6 @@ impl Pings {
                 self.clocks().read(from, answer.unix_ms);
                 self.hear(from, answer, &metadata);
                 from
-            }
-            // An earlier release: there is nothing to compare with, and only the state check finds a fork.
-            Ok(Err(status)) if status.code() == Code::Unimplemented => {
-                let vote = self.0.wal.vote();
-                if vote.is_some_and(|vote| vote.committed && vote.node_id == to.0) {
-                    self.set_matched();
-                }
-                to
             }
             Ok(Err(status)) => return Err(status),
             _ => {

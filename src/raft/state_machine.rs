@@ -38,7 +38,8 @@ use super::{
 use crate::{
     codec::wire::decode_command,
     domain::{Member, NodeId, State, StoreChange},
-    env::{sync::RwLock, task},
+    env::{rng, sync::RwLock, task},
+    planted::{self, Bug},
     storage::{
         StorageError,
         state::{StateBatch, StateStore, StateWriter},
@@ -405,7 +406,14 @@ pub(super) fn apply_entry(
         EntryPayload::Blank => Ok(Answer(None)),
         EntryPayload::Normal(proposal) => {
             let digest = proposal.0.crc32c();
-            let command = decode_command(proposal.0.into_bytes()).map_err(other)?;
+            let mut command = decode_command(proposal.0.into_bytes()).map_err(other)?;
+            if planted::has(Bug::AppliesDifferently)
+                && let Some(date) = command
+                    .date_mut()
+                    .filter(|_| rng::u64().is_multiple_of(500))
+            {
+                *date += 1000;
+            }
             Ok(Answer(Some(state.execute(
                 entry.log_id.index,
                 digest,

@@ -395,7 +395,6 @@ impl<'a> Candidate<'a> {
                 ));
             }
             let mut held = Held::keep(self.host, claim, self.disk.clone(), (sent, free_from));
-            held.allowed_xattrs = answer.allows_xattrs;
             held.is_for_maintenance = is_for_maintenance;
             held.was_released = lease.holder.is_none();
             held.reports_success = lease.control.is_some()

@@ -20,7 +20,6 @@ use tokio::runtime::Handle;
 use super::{
     Host, Run,
     directory::Directory,
-    lease::NO_XATTRS,
     links,
     live::{BACKLOG_BYTES_MAX, Volume},
     seal::Seal,
@@ -220,7 +219,6 @@ impl Creation<'_> {
         &self,
         seal: &mut Seal,
         mut volume: Volume,
-        allows_xattrs: bool,
     ) -> Result<Volume, ClientError> {
         let (mut names, id) = (self.directory.plain_files()?, self.id());
         // They have appeared while this host stood by, which must not keep it from taking over.
@@ -254,11 +252,8 @@ impl Creation<'_> {
         let import = Import {
             volume,
             linked: HashMap::new(),
-            refusal: match allows_xattrs {
-                _ if !self.run.import => Some("extended attributes are copied only with --import"),
-                true => None,
-                false => Some(NO_XATTRS),
-            },
+            refusal: (!self.run.import)
+                .then_some("extended attributes are copied only with --import"),
             dropped: Dropped::default(),
             runtime: Handle::current(),
         };

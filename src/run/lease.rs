@@ -31,9 +31,6 @@ const RELEASE_WITHIN: Duration = Duration::from_secs(2);
 /// Servers of release 0.1.0 refuse reports until all are upgraded.
 const REPORT_AGAIN_AFTER: Duration = Duration::from_secs(2);
 
-/// Why the cluster does not allow extended attributes.
-pub(super) const NO_XATTRS: &str = "a server or a host of this worker has a release before 0.4.0; `dos-cluster status` and `dos-cluster worker show` name them";
-
 impl Claim {
     pub(super) fn of(run: &Run, host: &Host) -> Self {
         let grace = run.kill.as_ref().map_or(Duration::ZERO, |it| it.timeout);
@@ -134,28 +131,9 @@ pub(super) struct Held {
     pub(super) is_for_maintenance: bool,
     /// Whether the cluster knew of a failed program when this was acquired, or an operator may wait for the new start.
     pub(super) reports_success: bool,
-    /// What the answer to the acquisition has said.
-    pub(super) allowed_xattrs: bool,
     renewing: JoinSet<()>,
     /// The task of [`Held::report_program`].
     reporting: Mutex<JoinSet<()>>,
-}
-
-/// Follows whether the cluster allows extended attributes.
-#[derive(Debug)]
-pub(super) struct XattrPermit {
-    tenure: Tenure,
-    before_renewal: bool,
-}
-
-impl XattrPermit {
-    pub(super) fn is_given(&self) -> bool {
-        let renewal = self.tenure.answer();
-        match renewal.holds {
-            true => renewal.allows_xattrs,
-            false => self.before_renewal,
-        }
-    }
 }
 
 impl Held {
@@ -208,7 +186,6 @@ impl Held {
             was_released: false,
             is_for_maintenance: false,
             reports_success: false,
-            allowed_xattrs: false,
             renewing,
             reporting: Mutex::default(),
         }
@@ -222,13 +199,6 @@ impl Held {
     /// From now on a takeover of the worker ends the tenure, too.
     pub(super) fn bind_to(&self, epoch: Epoch) {
         self.conditions.epoch.get_or_init(|| epoch);
-    }
-
-    pub(super) fn xattr_permit(&self) -> XattrPermit {
-        XattrPermit {
-            tenure: self.tenure.clone(),
-            before_renewal: self.allowed_xattrs,
-        }
     }
 
     /// The id by which the lease names this process.
@@ -376,7 +346,6 @@ impl Held {
         claim.runner.until_ms = time::millis(sent) + claim.runner.lease_ms;
         let answer = claim.send(Action::Renew(true), None).await.ok()?;
         answer.holds.then(|| Self {
-            allowed_xattrs: answer.allows_xattrs,
             reports_success: true,
             ..Self::keep(
                 host,

@@ -54,6 +54,11 @@ impl Installed {
         numbers(&self.version) < numbers(VERSION)
     }
 
+    /// Whether its servers cannot share a cluster with those of this program.
+    pub(super) fn is_too_old(&self) -> bool {
+        numbers(&self.version) < numbers("0.6.0")
+    }
+
     pub(super) fn is_newer(&self) -> bool {
         numbers(&self.version) > numbers(VERSION)
     }

@@ -136,6 +136,14 @@ impl Server {
                     "has version {version}; --upgrade installs {VERSION}"
                 ));
             }
+        } else if installed.is_too_old() && pid.is_some() && self.has_data {
+            problems.add(
+                &machine.name,
+                format!(
+                    "it runs version {version}, and only 0.6.0 is upgraded server by server; run this command with \
+                     dos-cluster 0.6.0 first, or stop all servers and install {VERSION} by hand"
+                ),
+            );
         } else if let Some(why) = installed.outdated_package() {
             problems.add(&machine.name, why);
         } else if installed.is_newer() && pid.is_some() && self.has_data {

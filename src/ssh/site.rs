@@ -41,7 +41,7 @@ pub(super) struct Hosts {
 /// Names the file of variables to a user who has formed a cluster through ssh, but has called the default endpoint in vain.
 pub(crate) fn suggest_variables(context: &Context, mut failure: Failure) -> Failure {
     if failure.exit == Exit::CannotConnect
-        && failure.message.contains(DEFAULT_ENDPOINT)
+        && failure.is_outage
         && context.endpoints == [DEFAULT_ENDPOINT]
         && let Ok(site) = Site::find(context, None)
         && !site.endpoints.is_empty()

@@ -29,6 +29,8 @@ pub enum Mutation {
     ReleasesEarly,
     /// A fold forgets a truncation.
     FoldDropsTruncation,
+    /// A member applies a command differently from the others.
+    AppliesDifferently,
 }
 
 thread_local! {

@@ -286,7 +286,7 @@ async fn rm(context: &Context, job: &JobName, removal: &RemovalArguments) -> Res
     if present != epochs(&workers) {
         // The refusal comes before any removal.
         workers.sort_by_key(|it| present.contains(&(it.worker.clone(), it.epoch)));
-    } else if client.can_roll_back(job).await? {
+    } else {
         retire(&client, job, &workers, removal).await?;
         workers = list().await?;
         if removal.now {

@@ -27,8 +27,6 @@ struct Shown {
     /// `null`: nobody runs it.
     holder: Option<String>,
     standbys: Vec<Standby>,
-    /// The hosts of earlier releases, for whose sake extended attributes are refused.
-    old_hosts: Vec<String>,
     stopped: Option<Stopped>,
     /// The last time that a host found its copy damaged, and restored it.
     last_repair: Option<Repair>,
@@ -237,7 +235,6 @@ pub(super) async fn show(context: &Context, worker: &WorkerRef) -> Result<Exit, 
             by: it.by.clone(),
             at_unix_ms: it.at_unix_ms,
         }),
-        old_hosts: lease.old_hosts.into_iter().map(|it| it.host).collect(),
         holder: lease.holder.map(|holder| holder.host),
         history,
         repairs: lease
@@ -288,7 +285,6 @@ fn text(shown: &Shown, silent: &str) -> String {
         let standbys = standbys.reduce(|all, next| format!("{all}; {next}"));
         lines.push(("holder", or_dash(shown.holder.as_ref()) + silent));
         lines.push(("standbys", or_dash(standbys)));
-        lines.extend(listed(&shown.old_hosts).map(|it| ("before 0.4.0", it)));
         lines.extend(listed(&program.ports).map(|it| ("ports", it)));
         lines.extend(shown.repairs.iter().map(|it| {
             (

@@ -16,7 +16,7 @@ use crate::{
         volume::format::{self, Name, ROOT, Slot},
     },
     codec::ops::{Op, OpReader, OpenGroup, Record},
-    domain::{JournalRef, Offset, WorkerRef},
+    domain::{Offset, WorkerRef},
     pb::{self, file_part::Content},
 };
 
@@ -70,13 +70,7 @@ impl Client {
                 ..Span::default()
             };
             let to = Offset(span.to);
-            match Box::pin(listing.read_excerpt(&client, worker, &stat, to)).await {
-                Err(error) if !error.kind().is_outage() => {
-                    tracing::info!(%error, "all records are read, and not only those of the names");
-                    Box::pin(listing.read_all(&client, &journal, &stat, to)).await?;
-                }
-                read => read?,
-            }
+            Box::pin(listing.read_excerpt(&client, worker, &stat, to)).await?;
         }
         Ok((listing.changes, listing.count))
     }
@@ -122,27 +116,6 @@ impl<F: Fn(u64)> Listing<'_, F> {
                 if let Some(Content::Record(record)) = part.content {
                     self.push(&mut OpReader::new(part.offset), record)?;
                 }
-            }
-        }
-        Ok(())
-    }
-
-    /// For servers of 0.3.0, which give no excerpt.
-    async fn read_all(
-        &mut self,
-        client: &Client,
-        journal: &JournalRef,
-        stat: &pb::JournalStat,
-        to: Offset,
-    ) -> Result<(), ClientError> {
-        let base_end = Offset(stat.folded.map_or(0, |it| it.base_end));
-        for (from, to) in [(Offset::ZERO, base_end), (stat.own_from(), to)] {
-            let mut read = client
-                .read_with_base(journal, stat.own_from(), (from, to))
-                .await?;
-            let mut records = OpReader::new(from.0);
-            while let Some((_, data)) = read.next().await? {
-                self.push(&mut records, data)?;
             }
         }
         Ok(())

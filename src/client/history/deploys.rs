@@ -3,8 +3,8 @@
 //! A deploy's bookmark has the last write of the version before it. Only the host that starts the
 //! new version knows that moment, so the servers make the bookmark when that host records its start.
 //!
-//! Release 0.5.0 has no record. Its `deploy`, and any deploy to its servers, leaves a *pending*
-//! bookmark, whose name has the new version's digest. The host replaces that with the real one.
+//! A deploy of release 0.5.0 may have left a *pending* bookmark, whose name has the new version's digest. The host replaces that with
+//! the real one.
 
 use super::{Located, sortable_time};
 use crate::{
@@ -14,7 +14,7 @@ use crate::{
         calls::unary,
     },
     codec::wire::worker_to_pb,
-    domain::{ClusterVersion, WorkerRef},
+    domain::WorkerRef,
     pb::{self, record_deploy::Step, workers_client::WorkersClient},
 };
 
@@ -25,7 +25,7 @@ pub(crate) fn bookmark_of(serial: u64) -> String {
     format!("{PREFIX}{}", sortable_time(serial).replace(['-', ':'], ""))
 }
 
-pub(crate) fn pending(bookmark: &str, deploy: pb::Deploy) -> String {
+fn pending(bookmark: &str, deploy: pb::Deploy) -> String {
     format!("{bookmark}.pending-{:016x}", deploy.digest)
 }
 
@@ -54,13 +54,6 @@ impl Client {
             .unwrap_or_default())
     }
 
-    /// Whether the servers can record deploys, and some host has run the worker.
-    pub(crate) async fn records_deploys(&self, worker: &WorkerRef) -> Result<bool, ClientError> {
-        let stat = self.stat_worker(worker).await?;
-        Ok(stat.is_some_and(|it| it.lease.is_some())
-            && self.version_for(&worker.job).await? >= ClusterVersion::DEPLOY_RECORDS)
-    }
-
     pub(crate) async fn record_deploy(
         &self,
         worker: &WorkerRef,
@@ -75,17 +68,20 @@ impl Client {
         unary!(self, plan, WorkersClient.record_deploy(request)).map(drop)
     }
 
-    /// The same if the cluster [can do that](Self::records_deploys). Returns whether it can.
+    /// The same, if some host has run the worker. Before that, the servers have no place for the record.
     pub(crate) async fn try_record_deploy(
         &self,
         worker: &WorkerRef,
         step: Step,
-    ) -> Result<bool, ClientError> {
-        let records = self.records_deploys(worker).await?;
-        if records {
-            self.record_deploy(worker, step).await?;
+    ) -> Result<(), ClientError> {
+        match self
+            .stat_worker(worker)
+            .await?
+            .is_some_and(|it| it.lease.is_some())
+        {
+            true => self.record_deploy(worker, step).await,
+            false => Ok(()),
         }
-        Ok(records)
     }
 
     /// Records that the present files pass to a version, which makes its bookmark. Safe to repeat.

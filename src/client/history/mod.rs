@@ -90,8 +90,7 @@ impl Client {
         };
 
         let mut reader = FilesReader::new(self, worker, request);
-        // Servers before 0.5.0 make no check, and begin to send the files.
-        while matches!(reader.next().await?, Answer::Parts(it) if it.parts.is_empty()) {}
+        while let Answer::Parts(_) = reader.next().await? {}
         Ok(())
     }
 

@@ -207,7 +207,6 @@ impl Opening<'_> {
         let opened = self.place.client.open_worker(worker, held).await;
 
         // In a restored cluster, an open replaces the worker's epoch without taking the worker over.
-        // The first releases cannot be asked about that, and their refusal stands.
         if let Err(error) = &opened
             && let Some(Rejected::EpochFenced { held, current, .. }) = error.rejected()
             && held < current

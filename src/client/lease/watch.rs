@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use futures::{FutureExt, StreamExt, TryFutureExt, stream::BoxStream};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::{
     client::{Client, ClientError, call::stub},
@@ -19,8 +19,6 @@ use crate::{
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 /// How often the worker is read while there is no stream.
 const POLL_EVERY: Duration = Duration::from_millis(100);
-/// How long a cluster is not asked for a stream after it has refused one, as release 0.1.0 does.
-const ASK_AGAIN_AFTER: Duration = Duration::from_secs(60);
 
 pub(crate) struct WorkerWatch {
     client: Client,
@@ -30,7 +28,6 @@ pub(crate) struct WorkerWatch {
     heard_at: Option<Instant>,
     /// The cluster that answered the last read.
     cluster: Option<String>,
-    refused_at: Option<Instant>,
 }
 
 impl WorkerWatch {
@@ -41,7 +38,6 @@ impl WorkerWatch {
             stream: None,
             heard_at: None,
             cluster: None,
-            refused_at: None,
         }
     }
 
@@ -89,12 +85,7 @@ impl WorkerWatch {
         let found = self.client.find_worker(&self.worker).await;
         (self.heard_at, self.cluster) = (Some(Instant::now()), self.client.cluster_id());
         let (worker, address) = found?.unzip();
-        if self
-            .refused_at
-            .is_none_or(|at| at.elapsed() > ASK_AGAIN_AFTER)
-        {
-            self.stream = address.and_then(|address| self.open(&address));
-        }
+        self.stream = address.and_then(|address| self.open(&address));
         Ok(WatchWorkerResponse {
             worker,
             volume: None,
@@ -109,11 +100,6 @@ impl WorkerWatch {
             && let Some(later) = stream.next().now_or_never()
         {
             newest = later?;
-        }
-        let is_refused =
-            |status: &Status| matches!(status.code(), Code::Unimplemented | Code::PermissionDenied);
-        if newest.as_ref().is_err_and(is_refused) {
-            self.refused_at = Some(Instant::now());
         }
         // The read that follows reports an error that lasts.
         newest.ok()

@@ -18,7 +18,7 @@ use super::{
 use crate::{
     client::{Client, ClientError, Consent, Floor, RollbackOptions},
     codec::wire,
-    domain::{ClusterVersion, Epoch, JobName, Offset, RestorePoint, WorkerName, WorkerRef},
+    domain::{Epoch, JobName, Offset, RestorePoint, WorkerName, WorkerRef},
     env::tls::Role,
     pb,
 };
@@ -279,7 +279,7 @@ impl Client {
             self.refuse_held_line(job).await?;
         }
 
-        let (version, details) = (self.version_for(job).await?, self.job_details(job).await?);
+        let details = self.job_details(job).await?;
         let is_removed = listed.iter().all(|it| it.retired_at_unix_ms.is_some());
         let is_at_removed_line = is_removed && options.point == RestorePoint::Line;
         let workers = match details.workers.is_empty() {
@@ -288,20 +288,9 @@ impl Client {
         };
         self.refuse_other_workers(job, &workers)?;
 
-        let mut asked = options.rollback();
-        let mut is_recorded =
-            !is_removed || !details.workers.is_empty() || asked.savepoint.is_some();
-        // Servers of 0.5.0 know a removed job's line, but do not choose it.
-        if is_at_removed_line && version < ClusterVersion::ROLLBACKS {
-            asked.checkpoint = wire::checkpoint_id_from_pb(details.removed_line).ok();
-            is_recorded = asked.checkpoint.is_some();
-        }
-
-        if is_recorded
-            && options.point != RestorePoint::Latest
-            && version >= ClusterVersion::JOBS
-            && self.only_worker().is_none()
-        {
+        let asked = options.rollback();
+        let is_recorded = !is_removed || !details.workers.is_empty() || asked.savepoint.is_some();
+        if is_recorded && options.point != RestorePoint::Latest && self.only_worker().is_none() {
             let dry = RollbackOptions {
                 dry_run: true,
                 ..asked.clone()

@@ -29,8 +29,6 @@ const FILES_MAX: usize = 1 << 20;
 
 /// What a volume needs beside its files: the last records of its journal.
 pub(super) const BUFFER_BYTES: u64 = 4 << 20;
-const MAKE_ROOM: &str = "make room, or choose a directory on a larger disk";
-
 /// A journal that needs space.
 #[derive(Debug, Clone)]
 pub(super) struct Needed {
@@ -141,20 +139,11 @@ pub(super) fn fits_twice(staging: &Staging, taken: &TakenOver, folds: &Folds) ->
 }
 
 pub(super) fn refusal(directory: &Path, free: u64, needed: u64) -> ClientError {
-    ClientError::unusable(
-        directory,
-        format!(
-            "there is room for {free} bytes on its disk, but the restore needs at least \
-            {needed}"
-        ),
-        MAKE_ROOM,
-    )
-}
-
-/// Whether this is the error of [`check`].
-#[cfg(feature = "cli")]
-pub(super) fn is_refusal(error: &ClientError) -> bool {
-    matches!(error, ClientError::LocalState { next, .. } if next == MAKE_ROOM)
+    ClientError::NoRoom {
+        path: directory.into(),
+        free,
+        needed,
+    }
 }
 
 /// The size of a file that operations make.

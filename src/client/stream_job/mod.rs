@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     codec::wire::checkpoint_id_from_pb,
-    domain::{CheckpointId, Epoch, JobName, WorkerName, checkpoint::DISCARDED},
+    domain::{CheckpointId, Epoch, JobName, WorkerName},
     env::sync::Mutex,
     pb,
 };
@@ -114,7 +114,7 @@ impl Job {
             {
                 Ok(answer) if answer.reached => return Ok(()),
                 Ok(answer) => answer,
-                Err(ClientError::Failed { reason, .. }) if reason.contains(DISCARDED) => break,
+                Err(ClientError::CheckpointDiscarded { .. }) => break,
                 Err(error) => return Err(error.into()),
             };
 

@@ -13,8 +13,7 @@ use crate::{
     },
     codec::wire::{checkpoint_id_from_pb, worker_from_pb},
     domain::{
-        ClusterVersion, Epoch, OpenWorker, Rejected, RestorePoint, WorkerName, WorkerRef,
-        limits::NAME_BYTES_MAX,
+        Epoch, OpenWorker, Rejected, RestorePoint, WorkerName, WorkerRef, limits::NAME_BYTES_MAX,
     },
     env::task,
     pb,
@@ -58,22 +57,9 @@ impl Attempt {
         let Some(stat) = client.stat_worker(&self.worker).await? else {
             return Ok(false);
         };
-        if let Some(from) = stat.rolled_back_from_epoch {
-            return Ok((from..stat.epoch).contains(&self.epoch.0));
-        }
-        if client.version_for(&self.worker.job).await? >= ClusterVersion::ROLLBACKS {
-            return Ok(false);
-        }
-
-        // Servers of 0.5.0 do not record the reason. There, a rollback usually raises both epochs by
-        // one, and a successor raises only the worker's.
-        let (stat, rollback) = self.job.standing(&self.worker).await?;
-        let rollbacks = rollback.rollback_epoch.saturating_sub(self.rollback_epoch);
-        Ok(rollbacks > 0
-            && stat.epoch.checked_sub(self.epoch.0) == Some(rollbacks)
-            && stat
-                .succession
-                .is_some_and(|it| it.by != resumed_by(&self.worker)))
+        Ok(stat
+            .rolled_back_from_epoch
+            .is_some_and(|from| (from..stat.epoch).contains(&self.epoch.0)))
     }
 }
 

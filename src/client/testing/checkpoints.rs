@@ -15,9 +15,9 @@ impl pb::checkpoints_server::Checkpoints for Node {
 
     async fn scan(
         &self,
-        _: Request<pb::ListCheckpointsRequest>,
+        request: Request<pb::ListCheckpointsRequest>,
     ) -> Result<Response<Self::ScanStream>, Status> {
-        Err(Status::unimplemented("as a node of an earlier version"))
+        Ok(self.list(request).await?.map(super::one_part))
     }
 
     async fn commit(

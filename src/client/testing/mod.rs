@@ -122,6 +122,10 @@ impl FakeState {
     }
 }
 
+fn one_part<T: Send + 'static>(list: T) -> Answers<T> {
+    Box::pin(futures::stream::iter([Ok(list)]))
+}
+
 fn broken() -> Status {
     Status::unavailable("connection reset by the test")
 }
@@ -323,6 +327,7 @@ fn failed(code: Code, name: &str, effect: pb::Effect, rejected: Option<&Rejected
         code: name.into(),
         rejected: rejected.map(Into::into),
         leader_address: String::new(),
+        cause: 0,
     };
     let message = rejected.map_or_else(|| name.to_owned(), ToString::to_string);
     let mut status = Status::new(code, message);
@@ -423,9 +428,9 @@ impl pb::journals_server::Journals for Node {
 
     async fn scan(
         &self,
-        _: Request<pb::ListJournalsRequest>,
+        request: Request<pb::ListJournalsRequest>,
     ) -> Result<Response<Self::ScanStream>, Status> {
-        Err(Status::unimplemented("as a node of an earlier version"))
+        Ok(self.list(request).await?.map(one_part))
     }
 
     async fn append(
@@ -520,13 +525,6 @@ impl pb::journals_server::Journals for Node {
         Err(Status::unimplemented("only hosts of `run` call this"))
     }
 
-    async fn outline(
-        &self,
-        _: Request<pb::OutlineRequest>,
-    ) -> Result<Response<pb::OutlineResponse>, Status> {
-        Err(Status::unimplemented("not in the fake"))
-    }
-
     async fn list(
         &self,
         request: Request<pb::ListJournalsRequest>,
@@ -574,15 +572,6 @@ impl pb::journals_server::Journals for Node {
             Outcome::JournalDeleted => Ok(Response::new(pb::JournalDeleted {})),
             other => panic!("{other:?}"),
         }
-    }
-
-    async fn fold(
-        &self,
-        _: Request<pb::FoldJournal>,
-    ) -> Result<Response<pb::JournalFolded>, Status> {
-        Err(Status::unimplemented(
-            "only workers of earlier releases ask for it",
-        ))
     }
 
     async fn begin_fold(

@@ -29,16 +29,16 @@ impl pb::workers_server::Workers for Node {
 
     async fn scan(
         &self,
-        _: Request<pb::ListWorkersRequest>,
+        request: Request<pb::ListWorkersRequest>,
     ) -> Result<Response<Self::ScanStream>, Status> {
-        Err(Status::unimplemented("as a node of an earlier version"))
+        Ok(self.list(request).await?.map(super::one_part))
     }
 
     async fn scan_endpoints(
         &self,
-        _: Request<pb::ListEndpointsRequest>,
+        request: Request<pb::ListEndpointsRequest>,
     ) -> Result<Response<Self::ScanEndpointsStream>, Status> {
-        Err(Status::unimplemented("as a node of an earlier version"))
+        Ok(self.list_endpoints(request).await?.map(super::one_part))
     }
 
     async fn change_lease(

@@ -36,7 +36,7 @@ pub(in crate::client) struct PartialCopy<'a> {
 }
 
 impl PartialCopy<'_> {
-    /// Returns `None` if the servers do not serve that, as those of 0.3.0.
+    /// Returns `None` if the servers refuse that, as while they index the journal.
     pub(in crate::client) async fn fetch(
         &self,
         only: &[PathBuf],

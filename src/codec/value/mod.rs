@@ -7,6 +7,7 @@
 #![deny(clippy::indexing_slicing)]
 
 #[cfg(feature = "server")]
+pub(crate) mod changes;
 pub(crate) mod history;
 mod place;
 mod scan;

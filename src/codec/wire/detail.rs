@@ -74,9 +74,6 @@ pub fn detail_of(status: &Status) -> Option<pb::ErrorDetail> {
     pb::ErrorDetail::decode(raw).ok()
 }
 
-/// How the text of [`ErrorCode::Denied`] begins.
-pub(crate) const DENIED: &str = "permission denied: ";
-
 /// The metadata in which a call may name the cluster that it is meant for.
 pub(crate) const CLUSTER_HEADER: &str = "dos-cluster-id";
 

@@ -9,7 +9,7 @@ pub(super) mod testing;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use detail::{CLUSTER_HEADER, DENIED, ErrorCode, unavailable};
+pub(crate) use detail::{CLUSTER_HEADER, ErrorCode, unavailable};
 pub use detail::{attach_detail, detail_of};
 
 pub use crate::domain::commands::{

@@ -1,6 +1,6 @@
 //! Changes a [job as a whole](crate::domain::job).
 
-use super::{Decision, set_endpoint::bounded};
+use super::{Outcome, set_endpoint::bounded};
 use crate::{
     domain::{
         JobName, Rejected, State, StoreChange, TakeoverInfo,
@@ -41,7 +41,7 @@ impl State {
         log_index: u64,
         it: &ChangeJob,
         changes: &mut Vec<StoreChange>,
-    ) -> Result<Decision, Rejected> {
+    ) -> Result<Outcome, Rejected> {
         let job = &it.job;
         let by = &TakeoverInfo {
             by: bounded(&it.by),
@@ -51,7 +51,7 @@ impl State {
         let plan = match self.plan_job_change(it, by) {
             Ok(plan) => plan,
             Err(Refusal::Rejected(rejected)) => return Err(rejected),
-            Err(Refusal::Other(_)) => return Ok(Decision::JobUnchanged),
+            Err(Refusal::Other(_)) => return Ok(Outcome::JobUnchanged),
         };
 
         match plan {
@@ -73,7 +73,7 @@ impl State {
                 self.change_recovery(job, changes, |it| it.is_independent = is);
             }
         }
-        Ok(Decision::Recorded)
+        Ok(Outcome::Recorded)
     }
 
     /// Why a step would be refused now.

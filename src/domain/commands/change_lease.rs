@@ -1,6 +1,6 @@
 //! Acquires, renews or releases a worker's [lease](crate::domain::lease), or lists a standby in it.
 
-use super::{Decision, OpenWorker, set_endpoint::bounded};
+use super::{OpenWorker, Outcome, set_endpoint::bounded};
 use crate::{
     domain::{
         ClusterVersion, Epoch, Rejected, State, StoreChange, Worker, WorkerRef,
@@ -28,9 +28,9 @@ impl State {
         log_index: u64,
         change: &ChangeLease,
         changes: &mut Vec<StoreChange>,
-    ) -> Result<Decision, Rejected> {
+    ) -> Result<Outcome, Rejected> {
         let (epoch, holds) = self.decide_lease(log_index, change, changes)?;
-        Ok(Decision::Lease((epoch, holds)))
+        Ok(Outcome::Lease((epoch, holds)))
     }
 
     /// Returns the worker's epoch, and whether the runner holds the lease now.
@@ -127,9 +127,6 @@ impl ChangeLease {
             _ => false,
         };
         lease.drop_silent(runner.seen_unix_ms);
-        if version >= ClusterVersion::XATTRS {
-            lease.note_release_of(&runner);
-        }
         lease.standbys.retain(|standby| standby.id != runner.id);
         lease.holder = match self.action {
             _ if takes && !holds => {
@@ -198,7 +195,7 @@ pub(super) mod tests {
     fn holds(bench: &mut Bench, id: u64, action: Action) -> bool {
         let answer = bench.accept(&change("j/a", id, action, None));
         let epoch = bench.state.workers[&WorkerId(1)].epoch;
-        answer == Decision::Lease((epoch, true)).into()
+        answer == Outcome::Lease((epoch, true))
     }
 
     #[test]

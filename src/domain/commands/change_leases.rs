@@ -1,6 +1,6 @@
 //! Changes of many leases in one log entry.
 
-use super::{ChangeLease, Decision};
+use super::{ChangeLease, Outcome};
 use crate::{
     domain::{
         State, StoreChange,
@@ -23,13 +23,13 @@ impl State {
         log_index: u64,
         all: &ChangeLeases,
         changes: &mut Vec<StoreChange>,
-    ) -> Decision {
+    ) -> Outcome {
         let decided = all.changes.iter().map(|change| {
             let mut change = change.clone();
             change.runner.seen_unix_ms = all.at_unix_ms;
             self.decide_lease(log_index, &change, changes)
         });
-        Decision::Leases(decided.collect())
+        Outcome::Leases(decided.collect())
     }
 }
 
@@ -75,15 +75,23 @@ mod tests {
             changes: changes.into(),
             at_unix_ms: 7,
         }));
-        let forwarded = outcome_from_pb(Some(outcome_to_pb(Ok(outcome))));
-        let answers = forwarded.unwrap().unwrap().into_leases().unwrap();
+        let forward = |it| {
+            outcome_from_pb(Some(outcome_to_pb(Ok(it))))
+                .unwrap()
+                .unwrap()
+        };
+        let read_old = Command::AllocateNode.reader_of_old();
+        assert_eq!(read_old(forward(outcome.clone().into_old())), outcome);
+        let Outcome::Leases(answers) = forward(outcome) else {
+            panic!("it is the answer to leases");
+        };
         let holds: Vec<_> = answers
             .iter()
-            .map(|it| it.as_ref().ok().map(|it| it.holds))
+            .map(|it| it.as_ref().ok().map(|it| it.1))
             .collect();
         assert_eq!(holds, [None, Some(true), Some(false), None, Some(false)]);
         assert_eq!(answers[0], Err(unknown_worker()));
-        assert_eq!(answers[1].as_ref().unwrap().epoch, 1);
+        assert_eq!(answers[1].as_ref().unwrap().0, Epoch(1));
         let lease = &bench.state.leases[&WorkerId(1)];
         assert_eq!((lease.revision, lease.standbys.len()), (bench.index, 1));
         assert_eq!(lease.holder.as_ref().unwrap().seen_unix_ms, 7);

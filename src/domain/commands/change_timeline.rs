@@ -1,6 +1,6 @@
 //! Changes the bookmarks and whole states of a worker of `run`. Each change is safe to repeat.
 
-use super::{Decision, set_endpoint::bounded};
+use super::{Outcome, set_endpoint::bounded};
 use crate::{
     domain::{
         ClusterVersion, JournalId, JournalName, Offset, Rejected, State, StoreChange, WorkerRef,
@@ -29,7 +29,7 @@ impl State {
         &mut self,
         it: &ChangeTimeline,
         changes: &mut Vec<StoreChange>,
-    ) -> Result<Decision, Rejected> {
+    ) -> Result<Outcome, Rejected> {
         let name = it
             .worker
             .journal(JournalName::new(VOLUME_JOURNAL).expect("a valid name"));
@@ -88,7 +88,7 @@ impl State {
             // IMPORTANT: appends that are dated rightly may have overtaken this command.
             Step::Redate(now) => self.redate(id, it.at_unix_ms.max(*now), changes),
         }
-        Ok(Decision::Recorded)
+        Ok(Outcome::Recorded)
     }
 
     /// Drops a whole state, unless a bookmark or a rewind needs it.

@@ -1,6 +1,6 @@
 //! Stops, starts or restarts the program of a worker of `run`. The holder hears of it with its next renewal.
 
-use super::{Decision, set_endpoint::bounded};
+use super::{Outcome, set_endpoint::bounded};
 use crate::{
     domain::{Rejected, State, StoreChange, WorkerRef, wire::message},
     pb,
@@ -22,7 +22,7 @@ impl State {
         &mut self,
         it: &ControlProgram,
         changes: &mut Vec<StoreChange>,
-    ) -> Result<Decision, Rejected> {
+    ) -> Result<Outcome, Rejected> {
         let worker = self.worker(&it.worker)?;
         let (id, epoch) = (worker.id, worker.epoch);
         if let Some(lease) = self.leases.get_mut(&id) {
@@ -42,7 +42,7 @@ impl State {
                 self.note_started(&it.worker.job, it.at_unix_ms, changes);
             }
         }
-        Ok(Decision::Recorded)
+        Ok(Outcome::Recorded)
     }
 }
 
@@ -71,7 +71,7 @@ mod tests {
         if let Command::ChangeLease(it) = &mut command {
             it.runner.lease_ms = lease_ms;
         }
-        bench.accept(&command) == Decision::Lease((Epoch(1), true)).into()
+        bench.accept(&command) == Outcome::Lease((Epoch(1), true))
     }
 
     #[test]

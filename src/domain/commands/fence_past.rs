@@ -1,6 +1,6 @@
 //! The first command of every restored or recovered cluster: it fences the cluster that was lost.
 
-use super::Decision;
+use super::Outcome;
 use crate::{
     domain::{Epoch, State, StoreChange, TakeoverInfo, token::EPOCHS_SKIPPED, wire::message},
     pb,
@@ -50,7 +50,7 @@ impl State {
         log_index: u64,
         fence: &FencePast,
         changes: &mut Vec<StoreChange>,
-    ) -> Decision {
+    ) -> Outcome {
         let issued = self.workers.values().map(|it| it.epoch);
         let known = issued.fold(self.counters.first_epoch, Epoch::max);
         self.counters.first_epoch = first_epoch_after(known, fence.at_unix_ms);
@@ -69,7 +69,7 @@ impl State {
         if fence.abandons_later {
             self.abandon_later_changes(&restored, changes);
         }
-        Decision::Recorded
+        Outcome::Recorded
     }
 
     /// Keeps the survivors from uploading what they have beyond this cluster's state.

@@ -1,6 +1,6 @@
 //! Takes a worker over at the checkpoint of its job's rollback, unless that rollback is over.
 
-use super::{Decision, Outcome, RestorePoint, Takeover};
+use super::{Outcome, RestorePoint, Takeover};
 use crate::{
     domain::{Addresses, Consent, Epoch, Rejected, State, StoreChange, WorkerRef, wire::message},
     pb,
@@ -29,7 +29,7 @@ impl State {
         let worker = self.worker(&it.worker)?;
         let (id, rollback) = (worker.id, &self.recovery(&it.worker.job).rollback);
         if self.check_join(worker, it.rollback_epoch).is_err() {
-            return Ok(Decision::JobUnchanged.into());
+            return Ok(Outcome::JobUnchanged);
         }
 
         let checkpoint = rollback.as_ref().and_then(|it| it.checkpoint);

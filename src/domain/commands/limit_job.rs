@@ -1,6 +1,6 @@
 //! Limits the space of a job.
 
-use super::Decision;
+use super::Outcome;
 use crate::{
     domain::{
         JobId, JobName, Rejected, State, StoreChange, limits::JOB_LIMITS_MAX, rejected::what,
@@ -38,23 +38,23 @@ impl State {
         &mut self,
         set: &SetMaxBytes,
         changes: &mut Vec<StoreChange>,
-    ) -> Result<Decision, Rejected> {
+    ) -> Result<Outcome, Rejected> {
         match &set.job {
             Some(job) => put(&mut self.job_limits.max_bytes, job, set.bytes)?,
             None => self.job_limits.default_max_bytes = set.bytes,
         }
         changes.push(StoreChange::Job(JobId::LIMITS));
-        Ok(Decision::Recorded)
+        Ok(Outcome::Recorded)
     }
 
     pub(in crate::domain) fn hold_back_job(
         &mut self,
         hold: &HoldBackJob,
         changes: &mut Vec<StoreChange>,
-    ) -> Result<Decision, Rejected> {
+    ) -> Result<Outcome, Rejected> {
         put(&mut self.job_limits.held_back, &hold.job, hold.from_bytes)?;
         changes.push(StoreChange::Job(JobId::LIMITS));
-        Ok(Decision::Recorded)
+        Ok(Outcome::Recorded)
     }
 }
 

@@ -14,7 +14,6 @@ mod change_timeline;
 mod close_writers;
 mod commit_checkpoint;
 mod control_program;
-mod decision;
 mod delete_journal;
 mod expire;
 mod fence_past;
@@ -23,6 +22,8 @@ mod join_rollback;
 mod limit_job;
 mod note_deploy;
 mod note_restore;
+#[cfg(feature = "server")]
+mod old_outcomes;
 mod open_journal;
 mod open_worker;
 mod outcome;
@@ -55,7 +56,6 @@ pub use change_leases::ChangeLeases;
 pub use change_timeline::ChangeTimeline;
 pub use commit_checkpoint::CommitCheckpoint;
 pub use control_program::ControlProgram;
-pub(crate) use decision::Decision;
 pub use delete_journal::DeleteJournal;
 pub use expire::Expire;
 pub use fence_past::FencePast;
@@ -90,6 +90,7 @@ use super::{
     ClusterVersion, FencingToken, JobName, JournalId, Member, Rejected, State, StoreChange,
 };
 use crate::{
+    codec::value::changes::hash_of_changes,
     domain::wire::{CodecError, required},
     pb,
 };
@@ -256,7 +257,7 @@ impl Command {
 
 impl State {
     /// Applies one command, and adds its changes to `changes`. Every member gets the same answer.
-    /// `digest` is a checksum of the encoded command, and is chained into the state's hash.
+    /// `digest` is a checksum of the encoded command, and is chained into the state's hash, as are the changes.
     ///
     /// # Errors
     /// The rejection; then only the hash has changed.
@@ -268,11 +269,16 @@ impl State {
         changes: &mut Vec<StoreChange>,
     ) -> Result<Outcome, Rejected> {
         self.counters.chain(log_index, digest);
+        let (earlier, version) = (changes.len(), self.version());
         // A savepoint may have been added after the proposer's own check.
-        if self.harm_to_savepoints(command).is_some() {
-            return Ok(Decision::JobUnchanged.into());
+        let outcome = match self.harm_to_savepoints(command) {
+            Some(_) => Ok(Outcome::JobUnchanged),
+            None => command.apply(self, log_index, changes),
+        };
+        if version >= ClusterVersion::HASHED_CHANGES {
+            self.counters.hash = hash_of_changes(self, &changes[earlier..]);
         }
-        command.apply(self, log_index, changes)
+        outcome
     }
 }
 

@@ -1,6 +1,6 @@
 //! Records the deploys of a worker's hosts, so that no old version of a program takes over the files of a new one.
 
-use super::Decision;
+use super::Outcome;
 use crate::{
     domain::{
         Rejected, State, StoreChange, WorkerRef,
@@ -28,7 +28,7 @@ impl State {
         &mut self,
         it: &NoteDeploy,
         changes: &mut Vec<StoreChange>,
-    ) -> Result<Decision, Rejected> {
+    ) -> Result<Outcome, Rejected> {
         let id = self.worker(&it.worker)?.id;
         if let Some(lease) = self.leases.get_mut(&id) {
             match it.runner {
@@ -40,7 +40,7 @@ impl State {
             }
             changes.push(StoreChange::Worker(id));
         }
-        Ok(Decision::Recorded)
+        Ok(Outcome::Recorded)
     }
 }
 

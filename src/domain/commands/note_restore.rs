@@ -1,6 +1,6 @@
 //! Notes in each history that the cluster was restored or recovered.
 
-use super::Decision;
+use super::Outcome;
 use crate::{
     domain::{State, StoreChange, wire::message},
     pb,
@@ -20,7 +20,7 @@ impl State {
         &mut self,
         note: &NoteRestore,
         changes: &mut Vec<StoreChange>,
-    ) -> Decision {
+    ) -> Outcome {
         let dated = self
             .histories
             .iter()
@@ -37,7 +37,7 @@ impl State {
                     restored_unix_ms: note.at_unix_ms,
                 });
         }
-        Decision::Recorded
+        Outcome::Recorded
     }
 }
 

@@ -73,6 +73,59 @@ pub enum Outcome {
         /// A checkpoint that needs it, which is why nothing was changed; `None`: it is gone.
         needed_by: Option<CheckpointId>,
     },
+    /// The command only stores something: a revocation, the time of a backup, a host's report.
+    Recorded,
+    /// A change of a job is refused, for a reason that the proposer finds in its own state.
+    JobUnchanged,
+    /// A worker's epoch, and whether the caller holds its lease now.
+    Lease((Epoch, bool)),
+    /// The same for each change of a batch.
+    Leases(Vec<Result<(Epoch, bool), Rejected>>),
+}
+
+impl From<(Epoch, bool)> for pb::ChangeLeaseResponse {
+    fn from((epoch, holds): (Epoch, bool)) -> Self {
+        Self {
+            holds,
+            epoch: epoch.0,
+            ..Self::default()
+        }
+    }
+}
+
+fn lease_to_pb(answer: Result<(Epoch, bool), Rejected>) -> pb::LeaseOutcome {
+    match answer {
+        Ok((epoch, holds)) => pb::LeaseOutcome {
+            epoch: epoch.0,
+            holds,
+            rejected: None,
+        },
+        Err(rejected) => pb::LeaseOutcome {
+            rejected: Some((&rejected).into()),
+            ..Default::default()
+        },
+    }
+}
+
+fn lease_from_pb(answer: pb::LeaseOutcome) -> Result<Result<(Epoch, bool), Rejected>, CodecError> {
+    Ok(match answer.rejected {
+        Some(rejected) => Err(rejected.try_into()?),
+        None => Ok((Epoch(answer.epoch), answer.holds)),
+    })
+}
+
+#[cfg(feature = "server")]
+impl pb::outcome::Outcome {
+    pub(crate) fn into_recorded(self) -> Option<()> {
+        matches!(self, Self::Recorded(_)).then_some(())
+    }
+
+    pub(crate) fn into_lease(self) -> Option<pb::ChangeLeaseResponse> {
+        match self {
+            Self::Lease(it) => Some((Epoch(it.epoch), it.holds).into()),
+            _ => None,
+        }
+    }
 }
 
 /// A command's answer, refusals included.
@@ -104,6 +157,12 @@ pub fn outcome_to_pb(outcome: Result<Outcome, Rejected>) -> pb::Outcome {
             kept_until_unix_ms: kept_until,
         }),
         Ok(Outcome::RetentionSet(retention)) => Wire::RetentionSet(retention.into()),
+        Ok(Outcome::Recorded) => Wire::Recorded(pb::Recorded {}),
+        Ok(Outcome::JobUnchanged) => Wire::JobUnchanged(pb::JobUnchanged {}),
+        Ok(Outcome::Lease(answer)) => Wire::Lease(lease_to_pb(Ok(answer))),
+        Ok(Outcome::Leases(all)) => Wire::Leases(pb::LeaseOutcomes {
+            each: all.into_iter().map(lease_to_pb).collect(),
+        }),
         Ok(Outcome::Expired) => Wire::Expired(pb::Expired {}),
         Ok(Outcome::JournalFolded { needed_by }) => Wire::JournalFolded(pb::JournalFolded {
             needed_by: needed_by.map(checkpoint_id_to_pb),
@@ -156,6 +215,15 @@ pub fn outcome_from_pb(
             kept_until: removed.kept_until_unix_ms,
         },
         Wire::RetentionSet(retention) => Outcome::RetentionSet(retention.into()),
+        Wire::Recorded(_) => Outcome::Recorded,
+        Wire::JobUnchanged(_) => Outcome::JobUnchanged,
+        Wire::Lease(answer) => return Ok(lease_from_pb(answer)?.map(Outcome::Lease)),
+        Wire::Leases(all) => Outcome::Leases(
+            all.each
+                .into_iter()
+                .map(lease_from_pb)
+                .collect::<Result<_, _>>()?,
+        ),
         Wire::Expired(_) => Outcome::Expired,
         Wire::JournalFolded(folded) => Outcome::JournalFolded {
             needed_by: needed_by(folded.needed_by)?,

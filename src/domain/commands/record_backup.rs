@@ -1,6 +1,6 @@
 //! Records that a backup was made, or restored as a test.
 
-use super::Decision;
+use super::Outcome;
 use crate::{
     domain::{State, StoreChange, state::ClusterRecord, wire::message},
     pb,
@@ -23,7 +23,7 @@ impl State {
         &mut self,
         record: &RecordBackup,
         changes: &mut Vec<StoreChange>,
-    ) -> Decision {
+    ) -> Outcome {
         let mut times = self.backups();
         let taken = Some(record.taken_unix_ms.min(record.at_unix_ms));
         times.newest_unix_ms = times.newest_unix_ms.max(taken);
@@ -32,7 +32,7 @@ impl State {
         }
         self.put_cluster_record(ClusterRecord::BACKUPS, ClusterRecord::Backups(times));
         changes.push(StoreChange::Job(ClusterRecord::BACKUPS));
-        Decision::Recorded
+        Outcome::Recorded
     }
 }
 

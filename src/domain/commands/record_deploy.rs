@@ -1,6 +1,6 @@
 //! Changes [the record of a worker's deploys](crate::domain::deploys), and makes their bookmarks.
 
-use super::Decision;
+use super::Outcome;
 use crate::{
     domain::{
         JournalName, Rejected, State, StoreChange, WorkerId, WorkerRef,
@@ -26,10 +26,10 @@ impl State {
         &mut self,
         it: &RecordDeploy,
         changes: &mut Vec<StoreChange>,
-    ) -> Result<Decision, Rejected> {
+    ) -> Result<Outcome, Rejected> {
         let id = self.worker(&it.worker)?.id;
         let Some(lease) = self.leases.get_mut(&id) else {
-            return Ok(Decision::Recorded);
+            return Ok(Outcome::Recorded);
         };
         // Such a step comes late: another version has taken over since.
         if let Step::Start(pb::DeployStart {
@@ -40,7 +40,7 @@ impl State {
                 .held_deploy()
                 .is_some_and(|it| it.digest != own.digest)
         {
-            return Ok(Decision::Recorded);
+            return Ok(Outcome::Recorded);
         }
 
         let record = lease
@@ -58,7 +58,7 @@ impl State {
         if let Some(name) = bookmark {
             self.add_deploy_bookmark(it, name, &needed, changes);
         }
-        Ok(Decision::Recorded)
+        Ok(Outcome::Recorded)
     }
 
     /// Deploys have a limit of their own. At that limit, the oldest one that is not `needed` goes.

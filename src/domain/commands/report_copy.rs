@@ -2,7 +2,7 @@
 
 use prost::Message;
 
-use super::{Decision, set_endpoint::bounded};
+use super::{Outcome, set_endpoint::bounded};
 use crate::{
     domain::{
         ClusterVersion, Rejected, State, StoreChange, WorkerRef,
@@ -31,7 +31,7 @@ impl State {
         log_index: u64,
         report: &ReportCopy,
         changes: &mut Vec<StoreChange>,
-    ) -> Result<Decision, Rejected> {
+    ) -> Result<Outcome, Rejected> {
         // A restored cluster lacks the workers that are younger than its backup.
         let is_offer = matches!(report.report, Report::Offer(_));
         if is_offer {
@@ -45,7 +45,7 @@ impl State {
             self.put_lease(id, lease);
             changes.push(StoreChange::Worker(id));
         }
-        Ok(Decision::Recorded)
+        Ok(Outcome::Recorded)
     }
 }
 

@@ -1,6 +1,6 @@
 //! Records how far a host of `run` is with the repair of its copy.
 
-use super::{Decision, set_endpoint::bounded};
+use super::{Outcome, set_endpoint::bounded};
 use crate::{
     domain::{
         Rejected, State, StoreChange, WorkerRef,
@@ -23,7 +23,7 @@ impl State {
         &mut self,
         it: &ReportRepair,
         changes: &mut Vec<StoreChange>,
-    ) -> Result<Decision, Rejected> {
+    ) -> Result<Outcome, Rejected> {
         let id = self.worker(&it.worker)?.id;
         let new = pb::RepairStat {
             host: bounded(&it.repair.host),
@@ -45,7 +45,7 @@ impl State {
             lease.repairs.insert(0, new);
             changes.push(StoreChange::Worker(id));
         }
-        Ok(Decision::Recorded)
+        Ok(Outcome::Recorded)
     }
 }
 

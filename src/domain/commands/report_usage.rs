@@ -1,6 +1,6 @@
 //! Records whether a program that serves uses its worker's files.
 
-use super::Decision;
+use super::Outcome;
 use crate::{
     domain::{
         Rejected, State, StoreChange, WorkerRef,
@@ -22,7 +22,7 @@ impl State {
         &mut self,
         it: &ReportUsage,
         changes: &mut Vec<StoreChange>,
-    ) -> Result<Decision, Rejected> {
+    ) -> Result<Outcome, Rejected> {
         let worker = self.worker(&it.worker)?;
         let id = worker.id;
         // A late report must not bring the finding back.
@@ -36,7 +36,7 @@ impl State {
             lease.usage = Some(it.usage);
             changes.push(StoreChange::Worker(id));
         }
-        Ok(Decision::Recorded)
+        Ok(Outcome::Recorded)
     }
 }
 

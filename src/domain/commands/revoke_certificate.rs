@@ -1,6 +1,6 @@
 //! Revokes a certificate.
 
-use super::Decision;
+use super::Outcome;
 use crate::{
     domain::{
         Rejected, State, StoreChange, limits::REVOKED_MAX, rejected::what, state::ClusterRecord,
@@ -22,7 +22,7 @@ impl State {
         &mut self,
         revoke: &RevokeCertificate,
         changes: &mut Vec<StoreChange>,
-    ) -> Result<Decision, Rejected> {
+    ) -> Result<Outcome, Rejected> {
         if !self.is_revoked(&revoke.serial) {
             let count = self.revoked().len();
             if count >= REVOKED_MAX {
@@ -35,7 +35,7 @@ impl State {
             self.put_cluster_record(id, ClusterRecord::Revoked(revoke.serial.clone()));
             changes.push(StoreChange::Job(id));
         }
-        Ok(Decision::Recorded)
+        Ok(Outcome::Recorded)
     }
 }
 

@@ -1,6 +1,6 @@
 //! The steps by which the bases of a [history](crate::domain::history) come to share their bytes. Each is safe to repeat, by any member.
 
-use super::Decision;
+use super::Outcome;
 use crate::{
     domain::{
         Journal, JournalId, Offset, Rejected, State, StoreChange,
@@ -29,7 +29,7 @@ impl State {
         &mut self,
         tend: &TendPieces,
         changes: &mut Vec<StoreChange>,
-    ) -> Result<Decision, Rejected> {
+    ) -> Result<Outcome, Rejected> {
         let id = tend.journal;
         if self.history(id).is_none() {
             return Err(Rejected::UnknownJournalId { journal: id });
@@ -43,7 +43,7 @@ impl State {
             }),
             Step::Choose(choice) => self.choose(id, choice, changes)?,
         }
-        Ok(Decision::Recorded)
+        Ok(Outcome::Recorded)
     }
 
     fn add_index(

@@ -14,7 +14,7 @@ pub struct Counters {
     /// The highest writer number of any deleted journal. A new journal's writers get higher ones, so that nobody takes it for a
     /// deleted journal of the same name.
     pub last_deleted_writer: Writer,
-    /// Equal on two members that have applied the same log.
+    /// Equal on two members that have applied the same log, and have changed the same records in the same way.
     pub hash: u64,
     /// The version of the commands and rules in force.
     pub version: ClusterVersion,

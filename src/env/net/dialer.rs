@@ -140,6 +140,8 @@ impl Dialer {
     ) -> Result<Channel, tonic::transport::Error> {
         traffic.restart_silence();
         let endpoint = Endpoint::from_shared(format!("http://{address}"))?
+            // By this a later release can refuse a client that is too old.
+            .user_agent(concat!("dos-cluster/", env!("CARGO_PKG_VERSION")))?
             .http2_keep_alive_interval(options.keep_alive_interval)
             .keep_alive_timeout(options.with_patient_pings().keep_alive_timeout)
             .keep_alive_while_idle(true)

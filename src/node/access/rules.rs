@@ -66,11 +66,9 @@ rules! {
     "Journals/Append" => Write, |r: AppendRequest| opened(r)?;
     "Journals/Read" => Write, |r: ReadRequest| journal(r.journal.as_ref()?);
     "Journals/ReadFiles" => Write, |r: ReadFilesRequest| journal(r.journal.as_ref()?);
-    "Journals/Outline" => Write, |r: OutlineRequest| journal(r.journal.as_ref()?);
     "Journals/Truncate" => Write audited, |r: Truncate| journal(r.journal.as_ref()?).and(format!(" at {}", r.at));
     "Journals/Delete" => Write audited, |r: DeleteJournal| journal(r.journal.as_ref()?);
     "Journals/Prune" => Write audited, |r: PruneJournal| journal(r.journal.as_ref()?);
-    "Journals/Fold" => Write audited, |r: FoldJournal| journal(r.journal.as_ref()?);
     "Journals/BeginFold" => Write audited, |r: BeginFold| fold(r)?;
     "Journals/Stat" => View, |r: StatRequest| journal(r.journal.as_ref()?);
     "Journals/List" | "Journals/Scan" => View, |r: ListJournalsRequest, own| job(&r.job, own);

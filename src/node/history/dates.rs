@@ -23,7 +23,7 @@ pub(super) async fn run(keeper: Keeper) {
             continue;
         }
         let due = keeper.find(|state, journal, history| {
-            let last = history.marks.last().filter(|_| state.has_bookmarks())?;
+            let last = history.marks.last()?;
             if differ_ms == 0 {
                 let is_trusted =
                     state.members().nth(1).is_some() || began.elapsed() >= TRUSTED_ALONE_AFTER;

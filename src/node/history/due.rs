@@ -1,6 +1,6 @@
 //! Decides whether a volume is due for a fold.
 
-use super::{Keeper, mixed, space::NO_ROOM};
+use super::{Keeper, space::NO_ROOM};
 use crate::{
     codec::ops::fold::{Choice, Purpose, Rules, Urgency, Usage},
     domain::{Journal, Offset, history::NewBase, limits::PADDING_BYTES_MIN},
@@ -32,13 +32,6 @@ impl Candidate<'_> {
             base_bytes_max: self.at.0.saturating_sub(PADDING_BYTES_MIN),
             ..keeper.fold_rules(self.journal.owner, space)
         };
-        if !keeper.view().read().has_pieces() {
-            let urgency = mixed::urgency(usage, &rules);
-            if let Some(space) = space.filter(|_| urgency != Urgency::None) {
-                space.check_whole_copy(usage.files_bytes)?;
-            }
-            return Ok(urgency);
-        }
 
         let ideal = usage.choose(&rules);
         let urgency = usage

@@ -212,21 +212,14 @@ impl Volumes {
         }
     }
 
-    /// Asks for a fold, unless a base is being made or the disks lack the space.
+    /// Asks for a fold, unless a base is being made.
     pub(crate) async fn fold(&self, id: JournalId, at: Offset, cuts: u64) {
         let found = self.with(id, |state, journal, history| {
-            let copied_bytes = if state.has_pieces() {
-                0
-            } else {
-                history.size.bytes
-            };
-            Some((state.journal_ref(journal)?, copied_bytes)).filter(|_| history.pending.is_none())
+            state
+                .journal_ref(journal)
+                .filter(|_| history.pending.is_none())
         });
-        if let Some((journal, bytes)) = found.flatten()
-            && self
-                .keeper
-                .space()
-                .is_none_or(|it| it.check_whole_copy(bytes).is_ok())
+        if let Some(journal) = found.flatten()
             && let Err(error) = self
                 .keeper
                 .propose(Command::BeginFold(BeginFold {

@@ -18,16 +18,15 @@ use crate::{
         wire::journal_from_pb,
     },
     domain::{
-        Journal, JournalKind, JournalRef, Offset, OffsetRange, State,
-        history::Shared,
-        limits::{SCRUB_BYTES_PER_SECOND, TOO_MANY_READERS},
+        Journal, JournalKind, JournalRef, Offset, OffsetRange, State, history::Shared,
+        limits::SCRUB_BYTES_PER_SECOND,
     },
     env::time::{self, Duration, Instant},
     node::{
         context::{ActiveNode, NodeContext},
         status::NodeError,
     },
-    pb::{FilePart, FileParts, ReadFilesRequest, ReadFilesResponse, file_part::Content},
+    pb::{self, FilePart, FileParts, ReadFilesRequest, ReadFilesResponse, file_part::Content},
     storage::StorageError,
 };
 
@@ -116,6 +115,7 @@ fn scrub_rest(parts: &[FilePart]) -> Duration {
 
 /// Why a read ends early.
 enum End {
+    TooManyReaders,
     /// The host has gone, or does not read.
     Abandoned,
     Refused(&'static str),
@@ -152,7 +152,7 @@ impl FilesRead {
         let call = keeper.context.file_reads.calls.clone().try_acquire_owned();
         let views = old.iter().chain([&new]);
         Ok(Self {
-            _call: call.map_err(|_| refusal(&name, TOO_MANY_READERS))?,
+            _call: call.map_err(|_| too_many_readers(&name))?,
             _readings: views.map(|it| keeper.context.readers.enter(it)).collect(),
             keeper,
             name,
@@ -204,6 +204,7 @@ impl FilesRead {
         let error = match sent {
             Err(End::NoRewind(why)) => NodeError::Refused(why),
             Ok(()) | Err(End::Abandoned) => return,
+            Err(End::TooManyReaders) => too_many_readers(&self.name),
             Err(End::Refused(why)) => refusal(&self.name, why),
             Err(End::Stopped(Stop::Changed)) => NodeError::CutMeanwhile { journal },
             Err(End::Stopped(Stop::Unfoldable(why))) => refusal(&self.name, &why.to_string()),
@@ -233,7 +234,7 @@ impl FilesRead {
             true => permits.scrubs.try_acquire().ok(),
             false => self.keep_alive(turns.acquire()).await?.ok(),
         }
-        .ok_or(End::Refused(TOO_MANY_READERS))?;
+        .ok_or(End::TooManyReaders)?;
 
         let (mut work, position) = self.begin().await?;
         loop {
@@ -374,12 +375,6 @@ fn views(
             "the journal's worker does not use `dos-cluster run`",
         ));
     }
-    if !state.has_pieces() {
-        return Err(refusal(
-            name,
-            "not all servers support this request yet; finish the cluster's upgrade",
-        ));
-    }
     if request.ranges.len() > RANGES_MAX {
         return Err(refusal(
             name,
@@ -418,6 +413,12 @@ fn views(
         }
         Some(since) => Ok((view(since, position)?, None)),
     }
+}
+
+/// Hosts of 0.6.0 look for these words.
+fn too_many_readers(journal: &JournalRef) -> NodeError {
+    let why = refusal(journal, "too many hosts are waiting").to_string();
+    NodeError::RefusedFor(pb::RefusalCause::TooManyReaders, why)
 }
 
 fn refusal(journal: &JournalRef, why: &str) -> NodeError {

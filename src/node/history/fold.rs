@@ -44,8 +44,6 @@ const PARTS_AT_ONCE: usize = 16;
 /// How often damaged bytes are read again, while they are refilled from another member.
 const READS_MAX: u32 = 20;
 const READ_AGAIN_AFTER: Duration = Duration::from_secs(1);
-/// A standby of an earlier release cannot read what a fold has replaced, so it gets this long to pass the fold.
-const STANDBY_DELAY: Duration = Duration::from_secs(2);
 
 /// While programs commit, a fold rests as long as it works. Once it has taken this long, it rests [`LONG_RESTS`] times as long.
 const SHORT: Duration = Duration::from_millis(500);
@@ -95,9 +93,6 @@ pub(super) async fn run(keeper: Keeper) {
                 pending: pending.clone(),
                 choice: history.shared.choice.clone(),
                 is_volume: state.is_volume(journal),
-                has_standbys: state
-                    .lease(journal.owner)
-                    .is_some_and(|it| !it.standbys.is_empty()),
                 is_state: history.timeline.making.is_some(),
                 is_waiting: Arc::default(),
                 is_dry_run: false,
@@ -133,7 +128,6 @@ pub(super) struct Fold {
     /// What it keeps of that journal; `None` until that is decided, and for a whole copy.
     pub(super) choice: Option<BaseChoice>,
     pub(super) is_volume: bool,
-    has_standbys: bool,
     /// Whether it becomes a whole or saved state, and leaves the present base alone.
     pub(super) is_state: bool,
     /// Set once a rewind only waits for its holder, which keeps no other fold waiting.
@@ -169,7 +163,6 @@ impl Fold {
             pending,
             choice: None,
             is_volume: true,
-            has_standbys: false,
             is_state: false,
             is_waiting: Arc::default(),
             is_dry_run: true,
@@ -222,7 +215,6 @@ impl Fold {
             (self.end, self.crc32c) = self.stored()?;
             return self.finish(own_from).await;
         }
-        let began = Instant::now();
         self.keeper.view().stored().await.map_err(|_| End::Left)?;
         if self.is_dry_run {
             self.choice = Some(self.plan().await?);
@@ -230,8 +222,7 @@ impl Fold {
         }
 
         (self.end, self.crc32c) = (0, 0);
-        if self.choice.is_none() && self.stored()?.0 == 0 && self.keeper.view().read().has_pieces()
-        {
+        if self.choice.is_none() && self.stored()?.0 == 0 {
             self.choose().await?;
         }
         let own_from = match self.choice.clone() {
@@ -247,9 +238,6 @@ impl Fold {
             let base_end = self.end + kept.map(|it| it.offsets().bytes()).sum::<u64>();
             if own_from <= self.view.own_from() || own_from.0 < base_end + PADDING_BYTES_MIN {
                 return Err(End::Useless);
-            }
-            if self.has_standbys {
-                time::sleep_until(began + STANDBY_DELAY).await;
             }
         }
         self.finish(own_from).await
@@ -404,8 +392,7 @@ impl Fold {
         let (keeper, id) = (&self.keeper, self.view.id);
         let (admission, mut open) = (keeper.context.admission.stream()?, FuturesOrdered::new());
         loop {
-            // A leader of 0.2.0 can continue only at multiples of PART_BYTES.
-            let next = (PART_BYTES - done % PART_BYTES).min(records.len() - done);
+            let next = PART_BYTES.min(records.len() - done);
             let bytes = next.min(self.flight.room(next));
             if bytes == 0 || open.len() == PARTS_AT_ONCE {
                 match open.try_next().await? {

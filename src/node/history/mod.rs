@@ -7,7 +7,7 @@
 //! | `pieces.rs` | indexes the pieces of a journal, and counts what its files need of them |
 //! | `fold.rs` | makes the bases of folds, rewinds and whole states |
 //! | `choose.rs` | decides what such a base keeps, within the free space |
-//! | `mixed.rs` | makes bases as whole copies, while the cluster has earlier releases |
+//! | `whole_copy.rs` | finishes a base that an earlier release has begun as a whole copy |
 //! | `rewind.rs` | refuses a rewind after which the program could not run, and waits for the holder |
 //! | `dates.rs` | notes which changes were dated while the clocks disagreed |
 //! | `trim.rs` | drops old history for its age, for its bytes, for its job's limit, or because disks are short of space |
@@ -26,7 +26,6 @@ pub(super) mod feed;
 pub(super) mod files;
 mod fold;
 mod measure;
-mod mixed;
 mod pieces;
 pub(super) mod readers;
 mod rewind;
@@ -36,6 +35,7 @@ pub(super) mod stat;
 #[cfg(test)]
 mod tests;
 mod trim;
+mod whole_copy;
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -172,6 +172,7 @@ impl Keeper {
 
     fn leads(&self) -> bool {
         self.group().status().role == Role::Leader
+            && super::tasks::cluster_version::too_old(&self.active).is_none()
     }
 
     /// What `look` finds in each history.

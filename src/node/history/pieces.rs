@@ -67,12 +67,10 @@ impl Keeper {
         Ok(walk)
     }
 
-    /// Replicates the indexes that a walk has made. In a cluster with earlier releases they stay in its memory.
+    /// Replicates the indexes that a walk has made.
     pub(super) async fn store_indexes(&self, view: &Journal, walk: &mut Walk) -> Result<(), Stop> {
-        if self.view().read().has_pieces() {
-            for index in self.with_shared(view, |it| walk.new_indexes(it, view.end_cuts()))? {
-                self.tend_pieces(view.id, Step::AddIndex(index)).await?;
-            }
+        for index in self.with_shared(view, |it| walk.new_indexes(it, view.end_cuts()))? {
+            self.tend_pieces(view.id, Step::AddIndex(index)).await?;
         }
         Ok(())
     }

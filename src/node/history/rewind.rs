@@ -19,7 +19,7 @@ const REPORTED_WITHIN: Duration = Duration::from_secs(3);
 /// What a host needs beside the files.
 const BUFFER_BYTES: u64 = 8 << 20;
 
-/// A holder hears of a rewind with its next renewal. One of 0.3.0 never reports.
+/// A holder hears of a rewind with its next renewal.
 const FIRST_REPORT_WITHIN: Duration = Duration::from_secs(2);
 const NEXT_REPORT_WITHIN: Duration = Duration::from_secs(10);
 /// A holder that still reports, but gets nothing, is given up after this.
@@ -119,7 +119,7 @@ impl Fold {
                 .map_err(End::Failed)?;
             let lease = {
                 let state = self.keeper.view().read();
-                let lease = state.lease(self.view.owner).filter(|_| state.has_pieces());
+                let lease = state.lease(self.view.owner);
                 pb::Lease::from(lease.cloned().unwrap_or_default())
             };
             let has_holder = lease.live_holder(self.keeper.context.now()).is_some();

@@ -130,7 +130,7 @@ impl Space {
         }
     }
 
-    /// Refuses a [whole copy](super::mixed) that would write so many more bytes. Such a copy cannot
+    /// Refuses a [whole copy](super::whole_copy) that would write so many more bytes. Such a copy cannot
     /// be made in steps, so it may stop the appends for a while.
     pub(super) fn check_whole_copy(self, bytes: u64) -> Result<(), String> {
         if bytes <= self.emergency_bytes() {

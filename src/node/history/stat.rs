@@ -132,7 +132,7 @@ pub(in crate::node) fn locate(
         exclusive_bytes: exclusive_bytes.unwrap_or_default(),
         cut_doubt: cut_doubt.unwrap_or_default(),
         misdated: kept_positions(&history.timeline, is_misdated),
-        timeline: state.has_bookmarks().then(|| history.timeline.clone()),
+        timeline: Some(history.timeline.clone()),
         spans: spans(journal, history),
         ..pb::LocateResponse::default()
     })

@@ -112,16 +112,13 @@ fn has_marks_due(
 }
 
 /// What the next base of a history will still write.
-fn coming_bytes(state: &State, journal: &Journal, history: &History) -> Option<u64> {
-    if history.pending.is_none() && !state.has_pieces() {
-        return super::mixed::next_copy_bytes(journal, history);
-    }
+fn coming_bytes(state: &State, _: &Journal, history: &History) -> Option<u64> {
     let pending = history.pending.as_ref()?;
-    let all = match &history.shared.choice {
-        Some(choice) => choice.copied_bytes,
-        None if state.has_pieces() => 0,
-        None => pending.files_bytes,
-    };
+    let all = history
+        .shared
+        .choice
+        .as_ref()
+        .map_or(0, |it| it.copied_bytes);
     Some(all.saturating_sub(state.journal_by_id(pending.base)?.tail.0))
 }
 
@@ -233,7 +230,7 @@ impl Trimmer {
             .min(fresh.map_or(journal.own_from(), Generation::own_from));
         let begun = self.begun.get(&id).map(|(position, _)| *position);
         let states = States {
-            are_possible: state.has_bookmarks() && !history.is_ahead_of_folds(journal),
+            are_possible: !history.is_ahead_of_folds(journal),
             failed: begun.filter(|_| history.timeline.making.is_none()),
         };
         let mut plan = states.choose(|makes_states| {

@@ -55,6 +55,10 @@ pub(super) fn run(context: &NodeContext) -> Vec<Check> {
         "member of a cluster",
         active.router.group().peers().replacement(),
     ));
+    checks.push(check(
+        "the cluster's version is served",
+        crate::node::tasks::cluster_version::too_old(&active),
+    ));
     let status = active.router.group().status();
     checks.push(check("Raft runs", status.failed.clone()));
     let lost = status.lost.as_ref().map(ToString::to_string);

@@ -98,7 +98,7 @@ pub(super) async fn run(context: Arc<NodeContext>, active: Arc<ActiveNode>) {
         logged.truncate(ROUNDS_AHEAD + 1);
         let coming_bytes = logged_bytes.saturating_sub(*logged.back().unwrap_or(&0));
 
-        let is_possible = group.view().read().version() >= ClusterVersion::JOB_LIMITS;
+        let is_possible = group.view().read().version() >= ClusterVersion::OLDEST_SERVED;
         let Some(space) = Space::of(&active).filter(|_| is_possible) else {
             growth = Growth::default();
             continue;

@@ -274,11 +274,13 @@ fn is_confirmed(
     discarded_at: u64,
 ) -> Result<bool, NodeError> {
     state.job_checkpoints(job)?;
+    let discarded =
+        || NodeError::RefusedFor(pb::RefusalCause::CheckpointDiscarded, DISCARDED.into());
     let why = match state.verdict(job, id) {
-        _ if state.discarded_at(job, id) > discarded_at => DISCARDED,
+        _ if state.discarded_at(job, id) > discarded_at => return Err(discarded()),
         Verdict::Pending => return Ok(false),
         Verdict::Confirmed => return Ok(true),
-        Verdict::Discarded => DISCARDED,
+        Verdict::Discarded => return Err(discarded()),
         Verdict::Unknown => {
             "the job was rolled back or the cluster was restored since, and the cluster does not know whether that discarded this checkpoint"
         }

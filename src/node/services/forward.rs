@@ -79,7 +79,8 @@ impl pb::forward_server::Forward for Forward {
             .propose(command)
             .await
             .map_err(failed)?;
-        Ok(Response::new(propose_response(proposed)))
+        let version = active.router.group().view().read().version();
+        Ok(Response::new(propose_response(proposed, version)))
     }
 
     async fn append(

@@ -161,10 +161,7 @@ pub(super) fn details(state: &State, job: &JobName) -> Result<pb::JobDetailsResp
             .map(|it| rollback_stat(state, job, it)),
         rewind_undo: recovery.rewind.as_ref().map(|it| it.undo.clone()),
         needed_retired_workers: needed.map(|it| it.name.worker.to_string()).collect(),
-        workers: match state.records_rollbacks() {
-            true => names(state, &state.members_of(job)),
-            false => Vec::new(),
-        },
+        workers: names(state, &state.members_of(job)),
         setbacks: recovery.setbacks.iter().cloned().map(Into::into).collect(),
     })
 }

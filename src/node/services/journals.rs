@@ -214,24 +214,6 @@ impl pb::journals_server::Journals for Journals {
         }))
     }
 
-    async fn outline(
-        &self,
-        request: Request<pb::OutlineRequest>,
-    ) -> Result<Response<pb::OutlineResponse>, Status> {
-        let (call, _, request) = request.into_parts();
-        let journal = journal_from_pb(request.journal).map_err(NodeError::from)?;
-        let (view, _) = reads::view(&self.context, &call, request.floor).await?;
-        let state = view.read();
-        let record = state.journal(&journal).map_err(NodeError::from)?;
-        let seen = Wanted::of(&call, request.floor)?
-            .view(&state, record)
-            .journal;
-        Ok(Response::new(pb::OutlineResponse {
-            own_from: seen.fold.map(|it| it.own_from.0),
-            ..Default::default()
-        }))
-    }
-
     async fn list(
         &self,
         request: Request<pb::ListJournalsRequest>,
@@ -254,13 +236,6 @@ impl pb::journals_server::Journals for Journals {
         request: Request<pb::DeleteJournal>,
     ) -> Result<Response<pb::JournalDeleted>, Status> {
         propose!(&self.context, request, DeleteJournal => JournalDeleted)
-    }
-
-    async fn fold(
-        &self,
-        request: Request<pb::FoldJournal>,
-    ) -> Result<Response<pb::JournalFolded>, Status> {
-        propose!(&self.context, request, FoldJournal => JournalFolded)
     }
 
     async fn begin_fold(

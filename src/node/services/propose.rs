@@ -63,7 +63,7 @@ pub(super) async fn decide_until<A>(
     // Boxed, or each call that awaits it would contain all of it.
     let proposed = Box::pin(active.router.propose(command, until)).await?;
     let decided = proposed.answer.map_err(NodeError::from)?;
-    if is_of_worker && decided == crate::domain::Decision::JobUnchanged.into() {
+    if is_of_worker && decided == crate::domain::Outcome::JobUnchanged {
         let why = "the request would destroy a savepoint that was created just now; \
                    `dos-cluster job bookmark --list` shows the savepoints";
         return Err(NodeError::Refused(why.into()).into());

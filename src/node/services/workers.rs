@@ -14,15 +14,12 @@ use super::{
 };
 use crate::{
     codec::wire::{job_from_pb, worker_from_pb},
-    domain::{ChangeLease, ClusterVersion, Command, Offset, limits::POSITIONS_MAX},
+    domain::{ChangeLease, Command, Offset, limits::POSITIONS_MAX},
     env::time,
     node::{context::NodeContext, history, status::NodeError},
     pb,
-    pb::{change_lease::Action, change_timeline::Change, outcome::Outcome},
+    pb::{change_timeline::Change, outcome::Outcome},
 };
-
-/// Hosts before 0.3.0 know no stopped workers, and ask for the lease again as soon as it is refused.
-const REFUSE_BARRED_AFTER: time::Duration = time::Duration::from_secs(1);
 
 /// The service.
 #[derive(Debug)]
@@ -169,10 +166,11 @@ impl pb::workers_server::Workers for Workers {
         let until = deadline(request.metadata(), self.context.config.request_timeout);
         let change = ChangeLease::try_from(request.into_inner()).map_err(NodeError::from)?;
         let (worker, active) = (change.worker.clone(), self.context.active()?);
-        let version = active.router.group().view().read().version();
-        let runner = change.runner.clone();
-        let takes = matches!(change.action, Action::Acquire(_) | Action::Seize(_));
-        let mut answer = if change.is_routine() && version >= ClusterVersion::HISTORY {
+        if change.runner.is_too_old() {
+            let why = "this host runs a release before 0.6.0, which these servers do not support: upgrade dos-cluster on it";
+            return Err(NodeError::Refused(why.into()).into());
+        }
+        let mut answer = if change.is_routine() {
             Response::new(active.renewals.change(change, until).await?)
         } else {
             let command = Command::ChangeLease(change);
@@ -180,25 +178,17 @@ impl pb::workers_server::Workers for Workers {
         };
         // So a holder hears of a switchover, a rewind or a stop without asking.
         let told = answer.get_mut();
-        let is_barred = {
-            let state = active.router.group().view().read();
-            let lease = state.worker(&worker).ok().and_then(|it| state.lease(it.id));
-            let volume = state
-                .worker(&worker)
-                .ok()
-                .and_then(|it| state.volume_of(it))
-                .filter(|_| state.has_pieces());
-            told.rewind = volume.and_then(|(_, it)| Some(it.pending.as_ref()?.rewind.as_ref()?.id));
-            told.allows_xattrs = state.version() >= ClusterVersion::XATTRS
-                && !lease.is_some_and(|it| it.has_old_host());
-            told.switchover = lease.and_then(|it| it.copies.as_ref()?.switchover);
-            if let Some(control) = lease.and_then(|it| it.control.as_ref()) {
-                (told.stopped, told.restart_epoch) = (control.stopped, control.restart_epoch);
-            }
-            told.stopped || lease.is_some_and(|it| it.is_outdated(&runner))
-        };
-        if takes && is_barred && !told.holds {
-            time::sleep(REFUSE_BARRED_AFTER).await;
+        let state = active.router.group().view().read();
+        let found = state.worker(&worker).ok();
+        let (lease, volume) = (
+            found.and_then(|it| state.lease(it.id)),
+            found.and_then(|it| state.volume_of(it)),
+        );
+        told.rewind = volume.and_then(|(_, it)| Some(it.pending.as_ref()?.rewind.as_ref()?.id));
+        told.allows_xattrs = true; // hosts of 0.6.0 wait for this
+        told.switchover = lease.and_then(|it| it.copies.as_ref()?.switchover);
+        if let Some(control) = lease.and_then(|it| it.control.as_ref()) {
+            (told.stopped, told.restart_epoch) = (control.stopped, control.restart_epoch);
         }
         Ok(answer)
     }

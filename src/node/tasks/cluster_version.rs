@@ -7,17 +7,23 @@ use futures::future::join_all;
 use crate::{
     domain::{ClusterVersion, Command, Member, NodeId, RaiseVersion},
     env::{task, time::Instant},
-    node::context::{ActiveNode, NodeContext},
-    raft::Role,
+    node::{
+        Fault,
+        context::{ActiveNode, NodeContext},
+    },
+    raft::{Group, Role},
 };
 
 const LOOK_EVERY: Duration = Duration::from_secs(2);
+/// While the cluster serves nothing.
+const HURRIED_EVERY: Duration = Duration::from_millis(250);
 const RAISE_WITHIN: Duration = Duration::from_secs(15);
 
 /// Looks for the newest version that all members know, while `active` runs and leads, until the cluster has this program's.
 pub(super) fn start(context: Arc<NodeContext>, active: Arc<ActiveNode>) {
     task::spawn(async move {
-        while context.stays_active(&active, LOOK_EVERY).await {
+        let pause = || too_old(&active).map_or(LOOK_EVERY, |_| HURRIED_EVERY);
+        while context.stays_active(&active, pause()).await {
             let group = active.router.group();
             let in_force = group.view().read().version();
             if in_force == ClusterVersion::NEWEST {
@@ -34,6 +40,41 @@ pub(super) fn start(context: Arc<NodeContext>, active: Arc<ActiveNode>) {
             }
         }
     });
+}
+
+/// Why this member serves nothing yet.
+pub(in crate::node) fn too_old(active: &ActiveNode) -> Option<String> {
+    let version = active.router.group().view().read().version();
+    (version < ClusterVersion::OLDEST_SERVED).then(|| {
+        "the cluster is new, or has the data of a release before 0.6.0. It serves as soon as all its members run this release; \
+         start those that are down, or remove them with `dos-cluster member remove`"
+            .into()
+    })
+}
+
+/// Refuses to start beside a member of a release before 0.6.0. That member and the others then go on serving.
+pub(in crate::node) async fn refuse_old_members(
+    context: &NodeContext,
+    group: &Group,
+) -> Result<(), Fault> {
+    if group.view().read().version() >= ClusterVersion::OLDEST_SERVED {
+        return Ok(());
+    }
+    let voters: Vec<_> = group.status().voters().collect();
+    let asked = voters.into_iter().map(async |node| {
+        let found = context
+            .links
+            .probe(&group.peers().peer_address(node)?)
+            .await
+            .ok()?;
+        (version_of(&found) < ClusterVersion::OLDEST_SERVED).then_some(node)
+    });
+    join_all(asked)
+        .await
+        .into_iter()
+        .flatten()
+        .next()
+        .map_or(Ok(()), |node| Err(Fault::OldMember(node)))
 }
 
 /// Raises the cluster's version to one that all members know.

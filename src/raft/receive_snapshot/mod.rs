@@ -37,9 +37,8 @@ use crate::{
     storage::{StorageError, state::StateStore},
 };
 
-/// How the refusal of a damaged image begins: its sender then looks at its own copy.
-/// Released servers match this text, so it must not be reworded.
-pub(super) const DAMAGED: &str = "this snapshot is damaged";
+/// The metadata that marks the refusal of a damaged image.
+pub(super) const DAMAGED: &str = "dos-damaged-snapshot";
 /// Most files of one snapshot.
 const FILES_MAX: usize = 100_000;
 /// Free space that a snapshot leaves to the log and the state, in bytes.
@@ -456,7 +455,10 @@ enum Unfit {
 /// Reports a damaged image as a failed precondition: the leader then waits before it offers the image again, and does not send
 /// it.
 fn damaged_image(why: &str) -> Status {
-    Status::failed_precondition(format!("{DAMAGED}: {why}"))
+    // A leader of 0.6.0 looks for the first words.
+    let mut status = Status::failed_precondition(format!("this snapshot is damaged: {why}"));
+    status.metadata_mut().insert(DAMAGED, 1.into());
+    status
 }
 
 /// Checks that a chunk lies within a file of `size`, and matches its checksum.

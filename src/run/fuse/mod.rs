@@ -48,7 +48,6 @@ use modes::NewFile;
 use reads::Read;
 pub(super) use reads::Reads;
 pub(super) use unanswered::Unanswered;
-pub(super) use xattrs::XattrRequests;
 
 const CACHED_FOR: Duration = Duration::from_hours(24 * 365);
 /// Below `COMPARED_BYTES`, so every comparison of two journals includes a record's header.
@@ -67,7 +66,6 @@ pub(super) struct Requests {
     pub(super) syncs_at_gate: bool,
     pub(super) is_unmounted: Arc<AtomicBool>,
     pub(super) rhythm: Mutex<Rhythm>,
-    pub(super) xattrs: XattrRequests,
     pub(super) usage: Arc<Usage>,
     pub(super) unanswered: Unanswered,
     pub(super) reads: Reads,
@@ -696,14 +694,14 @@ impl Filesystem for Requests {
         check_name!(reply, name);
         let found = self
             .live
-            .with(|volume| self.xattrs.get(volume, number(inode), name.as_bytes()));
+            .with(|volume| xattrs::get(volume, number(inode), name.as_bytes()));
         answer!(reply, found, value => xattrs::answer(reply, room, &value));
     }
 
     fn listxattr(&self, request: &Request, inode: INodeNo, room: u32, reply: ReplyXattr) {
         let found = self
             .live
-            .with(|volume| self.xattrs.list(volume, request, number(inode)));
+            .with(|volume| xattrs::list(volume, request, number(inode)));
         answer!(reply, found, names => xattrs::answer(reply, room, &names));
     }
 
@@ -720,7 +718,7 @@ impl Filesystem for Requests {
         check_name!(reply, name);
         let flags = XattrFlags::from_bits_retain(flags.cast_unsigned());
         let set = |volume: &mut Volume| {
-            self.xattrs.set(
+            xattrs::set(
                 volume,
                 request,
                 number(inode),
@@ -734,8 +732,7 @@ impl Filesystem for Requests {
 
     fn removexattr(&self, request: &Request, inode: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         check_name!(reply, name);
-        let remove =
-            |volume: &mut Volume| self.xattrs.remove(volume, number(inode), name.as_bytes());
+        let remove = |volume: &mut Volume| xattrs::remove(volume, number(inode), name.as_bytes());
         change!(self, request, inode, reply, remove, () => reply.ok());
     }
 

@@ -1,6 +1,6 @@
 //! The requests for extended attributes. The kernel checks who may make them, and removes `security.capability` when a file changes.
 
-use std::{io, sync::Once};
+use std::io;
 
 use fuser::{ReplyXattr, Request};
 use rustix::{fs::XattrFlags, io::Errno};
@@ -8,120 +8,68 @@ use rustix::{fs::XattrFlags, io::Errno};
 use super::modes;
 use crate::{
     client::volume::format::{Inode, Xattrs, acl},
-    run::{
-        lease::{NO_XATTRS, XattrPermit},
-        live::Volume,
-        volume::now,
-    },
+    run::{live::Volume, volume::now},
 };
 
-#[derive(Debug)]
-pub(in crate::run) struct XattrRequests {
-    permit: XattrPermit,
-    warned: Once,
+pub(super) fn get(volume: &mut Volume, number: usize, name: &[u8]) -> io::Result<Vec<u8>> {
+    let mode = volume.inode(number)?.mode;
+    Ok(volume
+        .xattrs(number)?
+        .get(name, mode)
+        .ok_or(Errno::NODATA)?)
 }
 
-impl XattrRequests {
-    pub(in crate::run) fn new(permit: XattrPermit) -> Self {
-        Self {
-            permit,
-            warned: Once::new(),
-        }
-    }
+pub(super) fn list(volume: &mut Volume, request: &Request, number: usize) -> io::Result<Vec<u8>> {
+    let xattrs = volume.xattrs(number)?;
+    let is_trusted = |name: &[u8]| name.starts_with(b"trusted.");
+    let shows_all = xattrs.names().any(is_trusted) && modes::is_administrator(request);
+    let shown = xattrs.names().filter(|it| shows_all || !is_trusted(it));
+    Ok(shown
+        .flat_map(|name| name.iter().copied().chain([0]))
+        .collect())
+}
 
-    /// The error is not ENOSYS, after which the kernel would never ask again.
-    fn check_support(&self, volume: &Volume) -> io::Result<()> {
-        match volume.has_xattrs() || self.permit.is_given() {
+pub(super) fn set(
+    volume: &mut Volume,
+    request: &Request,
+    number: usize,
+    name: &[u8],
+    value: &[u8],
+    flags: XattrFlags,
+) -> io::Result<()> {
+    change(volume, number, |inode, xattrs| {
+        let exists = xattrs.names().any(|it| it == name);
+        xattrs.set(name, value, &mut inode.mode)?;
+        if name == acl::ACCESS {
+            modes::drop_foreign_set_group(inode, request);
+        }
+        match exists {
+            true if flags.contains(XattrFlags::CREATE) => Err(Errno::EXIST.into()),
+            false if flags.contains(XattrFlags::REPLACE) => Err(Errno::NODATA.into()),
+            _ => Ok(()),
+        }
+    })
+}
+
+pub(super) fn remove(volume: &mut Volume, number: usize, name: &[u8]) -> io::Result<()> {
+    change(volume, number, |_, xattrs| {
+        match xattrs.remove(name) || acl::is_acl(name) {
             true => Ok(()),
-            false => Err(Errno::OPNOTSUPP.into()),
+            false => Err(Errno::NODATA.into()),
         }
-    }
+    })
+}
 
-    pub(super) fn get(
-        &self,
-        volume: &mut Volume,
-        number: usize,
-        name: &[u8],
-    ) -> io::Result<Vec<u8>> {
-        // The kernel reads ACLs to check permissions, and would deny access after any other error than ENODATA.
-        if !acl::is_acl(name) {
-            self.check_support(volume)?;
-        }
-        let mode = volume.inode(number)?.mode;
-        Ok(volume
-            .xattrs(number)?
-            .get(name, mode)
-            .ok_or(Errno::NODATA)?)
-    }
-
-    pub(super) fn list(
-        &self,
-        volume: &mut Volume,
-        request: &Request,
-        number: usize,
-    ) -> io::Result<Vec<u8>> {
-        self.check_support(volume)?;
-        let xattrs = volume.xattrs(number)?;
-        let is_trusted = |name: &[u8]| name.starts_with(b"trusted.");
-        let shows_all = xattrs.names().any(is_trusted) && modes::is_administrator(request);
-        let shown = xattrs.names().filter(|it| shows_all || !is_trusted(it));
-        Ok(shown
-            .flat_map(|name| name.iter().copied().chain([0]))
-            .collect())
-    }
-
-    pub(super) fn set(
-        &self,
-        volume: &mut Volume,
-        request: &Request,
-        number: usize,
-        name: &[u8],
-        value: &[u8],
-        flags: XattrFlags,
-    ) -> io::Result<()> {
-        self.change(volume, number, |inode, xattrs| {
-            let exists = xattrs.names().any(|it| it == name);
-            xattrs.set(name, value, &mut inode.mode)?;
-            if name == acl::ACCESS {
-                modes::drop_foreign_set_group(inode, request);
-            }
-            match exists {
-                true if flags.contains(XattrFlags::CREATE) => Err(Errno::EXIST.into()),
-                false if flags.contains(XattrFlags::REPLACE) => Err(Errno::NODATA.into()),
-                _ => Ok(()),
-            }
-        })
-    }
-
-    pub(super) fn remove(&self, volume: &mut Volume, number: usize, name: &[u8]) -> io::Result<()> {
-        self.check_support(volume)?;
-        self.change(volume, number, |_, xattrs| {
-            match xattrs.remove(name) || acl::is_acl(name) {
-                true => Ok(()),
-                false => Err(Errno::NODATA.into()),
-            }
-        })
-    }
-
-    fn change(
-        &self,
-        volume: &mut Volume,
-        number: usize,
-        edit: impl FnOnce(&mut Inode, &mut Xattrs) -> io::Result<()>,
-    ) -> io::Result<()> {
-        let mut inode = volume.inode(number)?;
-        let mut xattrs = Xattrs::clone(&*volume.xattrs(number)?);
-        edit(&mut inode, &mut xattrs)?;
-        // `cp -p` sets a plain mode as an ACL, which leaves no attribute.
-        if !xattrs.is_empty() {
-            let warn =
-                || tracing::warn!("extended attributes and ACLs are refused, because {NO_XATTRS}");
-            self.check_support(volume)
-                .inspect_err(|_| self.warned.call_once(warn))?;
-        }
-        inode.changed = now();
-        volume.set_inode_with(number, inode, xattrs)
-    }
+fn change(
+    volume: &mut Volume,
+    number: usize,
+    edit: impl FnOnce(&mut Inode, &mut Xattrs) -> io::Result<()>,
+) -> io::Result<()> {
+    let mut inode = volume.inode(number)?;
+    let mut xattrs = Xattrs::clone(&*volume.xattrs(number)?);
+    edit(&mut inode, &mut xattrs)?;
+    inode.changed = now();
+    volume.set_inode_with(number, inode, xattrs)
 }
 
 /// A caller without `room` asks for the size.

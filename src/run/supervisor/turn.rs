@@ -33,7 +33,7 @@ use crate::{
     run::{
         Condition, Event, PendingKill, Ports, engine,
         exec::Turn,
-        fuse::{Reads, Requests, Unanswered, XattrRequests},
+        fuse::{Reads, Requests, Unanswered},
         gate::Gate,
         health::{Health, Obstacle, SAY_AFTER},
         import::Creation,
@@ -261,10 +261,7 @@ impl Supervisor<'_> {
                     .limit(bytes)
                     .map_err(|e| ClientError::local("measure the files of", &run.dir, e))?;
             }
-            let allows_xattrs = held.xattr_permit().is_given();
-            let volume = creation
-                .complete(&mut self.seal, volume, allows_xattrs)
-                .await?;
+            let volume = creation.complete(&mut self.seal, volume).await?;
             await_ports(self.ports, held, run.standby).await?;
             if let Some(deploy) = run.deploy {
                 match Box::pin(host.client.start_version(&host.worker, deploy)).await {
@@ -322,7 +319,6 @@ impl Supervisor<'_> {
             rhythm: Mutex::default(),
             unanswered: Unanswered::default(),
             reads: Reads::default(),
-            xattrs: XattrRequests::new(held.xattr_permit()),
             usage: gate.usage.clone(),
             confines_links_to: run.checks_new_links().then(|| self.directory.path.clone()),
         };

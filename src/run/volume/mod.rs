@@ -148,7 +148,7 @@ impl<J: Journal> Volume<J> {
 
     pub(super) fn finish_creation(&mut self, origin: &str) -> io::Result<()> {
         self.tidy()?;
-        self.write_format(self.has_xattrs(), origin)?;
+        self.write_format(self.tree.has_xattrs, origin)?;
         self.tree.origin = Some(origin.to_owned());
         Ok(())
     }

@@ -36,11 +36,6 @@ impl Cache {
 }
 
 impl<J: Journal> Volume<J> {
-    /// Whether a file has ever had an attribute, so that earlier releases refuse the volume anyway.
-    pub(in crate::run) fn has_xattrs(&self) -> bool {
-        self.tree.has_xattrs
-    }
-
     pub(in crate::run) fn xattrs(&mut self, number: usize) -> io::Result<Arc<Xattrs>> {
         let Some(number) = self.inode(number)?.set() else {
             return Ok(Arc::default());
@@ -91,7 +86,7 @@ impl<J: Journal> Volume<J> {
 
     fn add_set(&mut self, xattrs: Xattrs) -> io::Result<usize> {
         // IMPORTANT: the format comes first, or an earlier release would take the set for garbage.
-        if !self.has_xattrs()
+        if !self.tree.has_xattrs
             && let Some(origin) = self.tree.origin.clone()
         {
             self.write_format(true, &origin)?;

@@ -38,7 +38,7 @@ use crate::{
     ca::authority::BACKDATED,
     client::{Client, Effect, history::deploys::bookmark_of},
     console::{Context, Exit, Failure},
-    domain::{WorkerRef, old_hosts::host_of},
+    domain::{WorkerRef, lease::host_of},
     env::{fs, time},
     health::{program::ProgramState, words::span},
     pb,

@@ -2,7 +2,7 @@
 
 use super::{Before, Deployment, rollout::Rollout, service::stamp_of};
 use crate::{
-    client::{Effect, history::deploys::pending},
+    client::Effect,
     console::{Exit, Failure},
     env::{time, tls},
     pb::{self, record_deploy::Step as Recorded},
@@ -32,17 +32,9 @@ impl Deployment<'_> {
                 }),
                 bookmark: bookmark.clone().unwrap_or_default(),
             };
-            if !client
+            Ok(client
                 .try_record_deploy(worker, Recorded::Begin(start))
-                .await?
-                && let Some(name) = &bookmark
-            {
-                self.context.output.warn("warning: this deploy cannot be rolled back, because not all servers have release 0.6.0");
-                client
-                    .add_bookmark(worker, &pending(name, deploy), true)
-                    .await?;
-            }
-            Ok(())
+                .await?)
         };
         begun.await.map_err(|it: Failure| match bookmark {
             Some(_) => it.try_next("--no-bookmark"),
@@ -129,7 +121,7 @@ the cluster cannot tell which version runs: {}",
             .entry(record.running)
             .filter(|it| it.is_on_trial())
             .filter(|it| is_given_up && it.digest() == deploy.digest && !it.bookmark.is_empty());
-        self.or_rewind(failure, self.bookmark_name(before), deploy, resumed)
+        self.or_rewind(failure, self.bookmark_name(before), resumed)
             .await
     }
 
@@ -164,7 +156,6 @@ the cluster cannot tell which version runs: {}",
         &self,
         mut failure: Failure,
         bookmark: Option<String>,
-        deploy: pb::Deploy,
         resumed: Option<&pb::DeployEntry>,
     ) -> Failure {
         failure.effect = Some(Effect::Unknown);
@@ -177,15 +168,6 @@ the cluster cannot tell which version runs: {}",
                 .map(|all| all.iter().any(|it| it.name == name))
                 .ok()
         };
-        let unused = pending(&own, deploy);
-        if has(&unused) == Some(true)
-            && let Err(error) = self.client.remove_bookmark(worker, &unused).await
-        {
-            failure.message += &format!(
-                "
-{error}"
-            );
-        }
         // If the cluster cannot tell, the rewind itself refuses a bookmark that was never made.
         let name = resumed.map_or(own, |it| it.bookmark.clone());
         if has(&name) == Some(false) {

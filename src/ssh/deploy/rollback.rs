@@ -107,13 +107,6 @@ impl Rollback {
         let history = History::read(&hosts, &service, &lease).await?;
         let plan = history.record.plan_rollback(to, lease.serving_digest());
         let plan = plan.map_err(|why| refusal(&worker, why).try_next(SEE_HISTORY))?;
-        if !client.records_deploys(&worker).await? {
-            return Err(refusal(
-                &worker,
-                "a rollback needs release 0.6.0 or later on all servers",
-            )
-            .try_next("dos-cluster init --ssh HOST,HOST,HOST --upgrade"));
-        }
 
         let target = plan.target();
         let current = lease.deploys.as_ref().and_then(|it| it.current);

@@ -111,34 +111,12 @@ impl StateBatch {
                 StoreChange::Trim { journal, to } => {
                     batch.release(StoredRange::new(journal, Offset::ZERO, to))
                 }
-                StoreChange::Worker(id) => batch.record(Key::Worker(id), || {
-                    Some(value::encode_leased_worker(
-                        state.worker_by_id(id)?,
-                        state.lease(id),
-                    ))
-                }),
-                StoreChange::Journal(id) => batch.record(Key::Journal(id), || {
-                    state.journal_by_id(id).map(value::encode_journal)
-                }),
                 StoreChange::History(Item::Release(range)) => batch.release(range),
-                StoreChange::History(item) => {
-                    let (worker, id) = item.key();
-                    batch.record(Key::Checkpoint(worker, id), || {
-                        value::history::encode_item(state, item)
-                    })
+                change => {
+                    if let Some(key) = change.key() {
+                        batch.record(key, || change.record_in(state));
+                    }
                 }
-                StoreChange::Checkpoint(worker, id) => {
-                    batch.record(Key::Checkpoint(worker, id), || {
-                        let worker = state.worker_by_id(worker)?;
-                        worker.checkpoints.get(&id).map(value::encode_checkpoint)
-                    })
-                }
-                StoreChange::Job(id) => {
-                    batch.record(Key::Job(id), || value::encode_under_job_key(state, id))
-                }
-                StoreChange::Member(node) => batch.record(Key::Member(node), || {
-                    state.member(node).map(value::encode_member)
-                }),
             }
         }
         batch.record(Key::Meta(MetaItem::Counters), || {

@@ -42,20 +42,15 @@ impl Shared {
         view: &Journal,
         base: Base,
     ) -> Result<Base, Stop> {
-        let mut content = Vec::new();
-        if base.is_list {
-            let newest = self.newest_base(chain).await?;
-            if newest == base {
-                return Ok(base);
-            }
-            content = extent::encode(&Box::pin(self.put_extents(chain, view, base, newest)).await?);
-            self.archive.note_lists().await?;
-            // A late request of an earlier leader may have added a base, after which `prune` keeps less.
-            if self.newest_base(chain).await? != newest {
-                return Err(Stop::Changed);
-            }
-        } else {
-            self.put_parts(chain, view, Parts::Base(base), 0).await?;
+        let newest = self.newest_base(chain).await?;
+        if newest == base {
+            return Ok(base);
+        }
+        let content = extent::encode(&Box::pin(self.put_extents(chain, view, base, newest)).await?);
+        self.archive.note_lists().await?;
+        // A late request of an earlier leader may have added a base, after which `prune` keeps less.
+        if self.newest_base(chain).await? != newest {
+            return Err(Stop::Changed);
         }
         self.put(
             chain,

@@ -110,13 +110,10 @@ impl Shared {
             return JobStamp::default();
         }
         let mut settings = state.export_settings(job);
-        let left_out = match state.has_job_recovery() {
-            false => Some("until all servers run 0.5.0"),
-            true => settings
-                .recovery
-                .archives_run_only
-                .then_some("it has --archive run-only"),
-        };
+        let left_out = settings
+            .recovery
+            .archives_run_only
+            .then_some("it has --archive run-only");
 
         // A removal in another job is no change of this one.
         (settings.first_epoch, settings.last_deleted_writer) = (Epoch(0), Writer(0));

@@ -279,8 +279,7 @@ impl ChainUploader {
             at: fold.own_from,
             bytes: fold.base_end.0,
             id: fold.base.0,
-            // Until then a leader of 0.3.0 may go on with the chain.
-            is_list: self.with(|state, _, _| state.has_pieces())?,
+            is_list: true,
         };
         if open.end.is_base_due(base) {
             let shared = self.shared.clone();
@@ -307,13 +306,8 @@ impl ChainUploader {
     /// Has the servers fold a journal of many small segments, so that there is a new base to upload.
     async fn ask_for_fold(&self, open: &OpenChain) -> Result<(), Stop> {
         let end = &open.end;
-        let is_due = self.with(|state, journal, history| {
-            end.base.is_some_and(|it| it.at == journal.own_from())
-                && end.has_many_segments(if state.has_pieces() {
-                    0
-                } else {
-                    history.size.bytes
-                })
+        let is_due = self.with(|_, journal, _| {
+            end.base.is_some_and(|it| it.at == journal.own_from()) && end.has_many_segments()
         })?;
         if is_due {
             self.shared

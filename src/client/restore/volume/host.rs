@@ -114,6 +114,6 @@ fn replace(staging: &Staging, volume: &Path) -> Result<(), ClientError> {
 }
 
 pub(in crate::client) fn lacks_space(error: &ClientError) -> bool {
-    space::is_refusal(error)
+    matches!(error, ClientError::NoRoom { .. })
         || matches!(error, ClientError::Local { source, .. } if fs::is_full(source))
 }

@@ -12,7 +12,7 @@ use crate::{
         volume::format::{TABLE_FILES, TableChecksums, data_path},
     },
     codec::ops::fold::RANGES_MAX,
-    domain::{JournalRef, Offset, WorkerRef, limits::TOO_MANY_READERS},
+    domain::{JournalRef, Offset, WorkerRef},
     env::{
         task,
         time::{self, Duration},
@@ -23,7 +23,7 @@ use crate::{
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
 
 /// Those after the records up to `end`, where the `local` journal of the copy in `directory` ends.
-/// `None` if the servers do not serve them, as those of 0.3.0.
+/// `None` if the servers refuse them, as while they index the journal.
 pub(super) async fn get(
     client: &Client,
     (journal, seen): (&JournalRef, &pb::JournalStat),
@@ -106,9 +106,7 @@ async fn read(
             Ok(Answer::End(at)) => return Ok(at == end),
             Err(error) if error.kind().is_outage() => return Err(error),
             // Many workers fail over at once when a machine is lost. Each waits for its turn.
-            Err(error) if error.to_string().contains(TOO_MANY_READERS) => {
-                time::sleep(ASK_AGAIN_AFTER).await
-            }
+            Err(ClientError::TooManyReaders { .. }) => time::sleep(ASK_AGAIN_AFTER).await,
             Err(error) => {
                 tracing::debug!(%error, "the checksums of the tables are not served");
                 return Ok(false);

@@ -46,16 +46,6 @@ impl Ranges {
         Some(around.map_or(within.start, |it| it.end)).filter(|at| *at < within.end)
     }
 
-    /// The parts of `within` that are in no range of a file.
-    pub(super) fn gaps(&self, path: &[u8], within: Range<u64>) -> Vec<Range<u64>> {
-        let none = RangeSet::new();
-        self.files
-            .get(path)
-            .unwrap_or(&none)
-            .gaps(&within)
-            .collect()
-    }
-
     pub(super) fn into_list(self) -> Vec<FileRange> {
         let of_file = |(path, ranges): (Bytes, RangeSet<u64>)| {
             // An empty write creates its file, so that file must be listed too.

@@ -156,7 +156,7 @@ impl Job {
             id,
             step,
         };
-        Ok(self.apply(&Command::ChangeJob(change))? == Decision::Recorded.into())
+        Ok(self.apply(&Command::ChangeJob(change))? == Outcome::Recorded)
     }
 
     fn roll_back(&mut self, edit: impl FnOnce(&mut RollbackTarget)) -> Option<Rollback> {
@@ -428,7 +428,7 @@ fn a_savepoint_outlasts_a_rotation_and_a_rollback() {
     let journal: crate::domain::JournalRef = "j/a/log".parse().unwrap();
     assert_eq!(
         it.accept(&Command::deleting(journal.clone())),
-        Decision::JobUnchanged.into()
+        Outcome::JobUnchanged
     );
     let prune = Command::PruneJournal(PruneJournal {
         journal,

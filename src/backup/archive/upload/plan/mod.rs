@@ -12,8 +12,6 @@ use crate::{
 const SLACK_BYTES: u64 = 96 << 20;
 /// A restore needs a request for each segment, so a base is due after a busy day's segments.
 const SEGMENTS_MAX: u64 = 8640;
-/// A base that is uploaded whole waits for one segment per 256 KiB.
-const BASE_BYTES_PER_SEGMENT: u64 = 256 << 10;
 /// The changes of one second share a mark.
 const MARK_MS: u64 = 1000;
 
@@ -158,17 +156,16 @@ impl End {
         self.base.is_none_or(|old| {
             let read_bytes = old.bytes + last.to.0 - old.at.0;
             old.at < new.at
-                && (read_bytes >= 3 * new.bytes + SLACK_BYTES
-                    || self.has_many_segments(if new.is_list { 0 } else { new.bytes }))
+                && (read_bytes >= 3 * new.bytes + SLACK_BYTES || self.has_many_segments())
         })
     }
 
-    pub(super) fn has_many_segments(&self, base_bytes: u64) -> bool {
+    pub(super) fn has_many_segments(&self) -> bool {
         let since_base = self
             .segment
             .zip(self.header.based_since)
             .map_or(0, |(last, first)| last.number.saturating_sub(first));
-        !self.is_base_new && since_base >= SEGMENTS_MAX.max(base_bytes / BASE_BYTES_PER_SEGMENT)
+        !self.is_base_new && since_base >= SEGMENTS_MAX
     }
 }
 

@@ -45,11 +45,6 @@ impl Comparison {
         }
     }
 
-    /// Another comparison of the same copy, which has compared nothing yet.
-    pub(super) fn anew(&self) -> Self {
-        Self::new(&self.directory, self.changed.clone())
-    }
-
     /// Fails once nobody waits for the outcome.
     pub(super) fn check_wanted(&self) -> Result<(), Stop> {
         self.changed.upgrade().map(drop).ok_or(Stop::Dropped)

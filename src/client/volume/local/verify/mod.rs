@@ -5,7 +5,6 @@
 //! since is left out; the next scrub covers it. A block with another hash may have been changed
 //! only in part, so its data is fetched and compared byte by byte.
 
-mod by_records;
 mod comparison;
 
 use std::{path::Path, sync::Arc, time::UNIX_EPOCH};
@@ -16,11 +15,8 @@ use crate::{
         Client, ClientError, mirror,
         read_files::{Answer, FilesReader},
     },
-    codec::ops::{
-        Op,
-        fold::{RANGES_MAX, Unfoldable},
-    },
-    domain::{JournalRef, Offset, limits::TOO_MANY_READERS},
+    codec::ops::{Op, fold::RANGES_MAX},
+    domain::{JournalRef, Offset},
     env::{
         fs,
         sync::Mutex,
@@ -98,8 +94,6 @@ enum Stop {
     Dropped,
     #[error(transparent)]
     Cluster(#[from] ClientError),
-    #[error(transparent)]
-    Unfoldable(#[from] Unfoldable),
 }
 
 fn failed(why: &impl ToString) -> ClientError {
@@ -124,14 +118,7 @@ impl Scrub {
         let seen = found.stat.unwrap_or_default();
         let _hold = self.client.hold(self.journal.clone());
 
-        let compared = match Box::pin(self.by_hashes(&seen, comparison.anew())).await {
-            Err(Stop::Cluster(error)) if !error.kind().is_outage() => {
-                tracing::info!(%error, "the scrub gets no hashes, so it reads the cluster's records");
-                by_records::compare(self, seen, comparison).await
-            }
-            compared => compared,
-        };
-        match compared {
+        match Box::pin(self.by_hashes(&seen, comparison)).await {
             Ok(()) => Ok(None),
             Err(Stop::Damage(damage)) => Ok(Some(damage)),
             Err(Stop::Cluster(error)) => Err(error),
@@ -178,7 +165,7 @@ impl Scrub {
                     comparison = task::blocking(compare).await?;
                 }
                 Ok(Answer::End(at)) => return self.check_end(at).map(|()| comparison),
-                Err(error) if error.to_string().contains(TOO_MANY_READERS) => {
+                Err(ClientError::TooManyReaders { .. }) => {
                     time::sleep(ASK_AGAIN_AFTER).await;
                     reader = FilesReader::new(&self.client, &self.journal.owner, request.clone());
                 }
