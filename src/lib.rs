@@ -28,6 +28,8 @@ pub mod env;
 pub mod gateway;
 #[cfg(all(feature = "server", not(without_server)))]
 mod health;
+#[cfg(all(feature = "cli", not(without_cli)))]
+mod mirror;
 #[cfg(all(feature = "server", not(without_server)))]
 pub mod node;
 #[cfg(all(feature = "cli", not(without_cli)))]
@@ -37,8 +39,8 @@ mod planted;
 mod quote;
 #[cfg(all(feature = "server", not(without_server)))]
 pub mod raft;
-#[cfg(all(feature = "cli", not(without_cli)))]
-mod rehearsal;
+#[cfg(feature = "server")]
+pub mod rules;
 #[cfg(all(feature = "cli", not(without_cli)))]
 mod run;
 #[cfg(all(feature = "cli", not(without_cli)))]
@@ -47,3 +49,5 @@ mod ssh;
 pub mod storage;
 #[cfg(all(feature = "cli", not(without_cli)))]
 mod tools;
+#[cfg(all(feature = "server", not(without_client)))]
+mod volume;

@@ -2,10 +2,6 @@
 
 /// One way to break a promise.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[cfg_attr(
-    not(feature = "server"),
-    expect(dead_code, reason = "most are in the server")
-)]
 pub(crate) enum Bug {
     /// A leader acknowledges an append before the other members have it.
     AckBeforeMajority,
@@ -28,16 +24,12 @@ pub(crate) enum Bug {
     /// Now and then a member applies a command with another date than the others do.
     AppliesDifferently,
     /// `run` answers an `fsync` before the cluster has the data.
-    #[cfg(feature = "cli")]
     FsyncReturnsEarly,
     /// The gate of `run` lets an answer pass before the cluster has the data.
-    #[cfg(feature = "cli")]
     GateOpensEarly,
     /// The repair of a host's copy leaves out some ranges.
-    #[cfg(feature = "cli")]
     RepairSkipsRange,
     /// The guard of `run` thaws a program whose lease was not renewed.
-    #[cfg(feature = "cli")]
     ThawsWithoutLease,
 }
 
@@ -64,13 +56,9 @@ pub(crate) fn has(bug: Bug) -> bool {
             "applies-differently" => Bug::AppliesDifferently,
             "releases-early" => Bug::ReleasesEarly,
             "reused-file-not-synced" => Bug::ReusedFileNotSynced,
-            #[cfg(feature = "cli")]
             "fsync-returns-early" => Bug::FsyncReturnsEarly,
-            #[cfg(feature = "cli")]
             "gate-opens-early" => Bug::GateOpensEarly,
-            #[cfg(feature = "cli")]
             "repair-skips-range" => Bug::RepairSkipsRange,
-            #[cfg(feature = "cli")]
             "thaws-without-lease" => Bug::ThawsWithoutLease,
             _ => panic!("there is no planted bug {name:?}"),
         };

@@ -11,7 +11,6 @@ pub(crate) fn quoted(word: &str) -> String {
 }
 
 /// A name as the last argument of a command: neither the shell nor the command takes it for anything else.
-#[cfg(feature = "server")]
 pub(crate) fn argument(name: &str) -> String {
     let end_of_flags = if name.starts_with('-') { "-- " } else { "" };
     format!("{end_of_flags}{}", quoted(name))

@@ -6,7 +6,7 @@ use std::hint::black_box;
 use bytes::Bytes;
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use dos_cluster::{
-    codec::{ops, wire::decode_command},
+    codec::{dos_cluster::rules::decode_command, ops},
     storage::state,
 };
 use dos_cluster_tests::appends::Appends;

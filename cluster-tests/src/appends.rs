@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use dos_cluster::{
-    codec::wire::{decode_command, encode_command},
-    domain::{
-        Append, AppendBatch, Command, Epoch, FencingToken, JournalId, JournalKind, Offset,
-        OpenJournal, OpenWorker, State,
+    domain::{Epoch, FencingToken, JournalId, JournalKind, Offset},
+    rules::{
+        Append, AppendBatch, Command, OpenJournal, OpenWorker, State, decode_command,
+        encode_command,
     },
     storage::state::StateBatch,
 };

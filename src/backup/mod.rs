@@ -7,6 +7,7 @@ mod compression;
 pub(crate) mod directory;
 mod error;
 mod place;
+pub(crate) mod rehearsal;
 pub(crate) mod s3;
 mod scratch;
 mod sealing;

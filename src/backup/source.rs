@@ -8,9 +8,10 @@ use super::{
 };
 use crate::{
     console::{Context, Exit, Failure, Progress},
-    domain::{ClusterId, NodeId, State},
+    domain::{ClusterId, NodeId},
     env::task,
     node::backup::{self, BackupError, Manifest, OldCluster, Restoring},
+    rules::State,
 };
 
 pub(crate) enum Source {

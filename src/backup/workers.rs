@@ -14,14 +14,14 @@ use super::{
 use crate::{
     client::{
         Client, ClientError, ErrorKind, Floor,
-        history::{Located, When},
-        restore::{Earlier, RestoreOptions, RestoreReport, is_unmapped, refusal},
+        restore::{RestoreOptions, RestoreReport, is_unmapped, refusal},
     },
     codec::wire,
     console::{Context, Failure, Progress, cannot, exit::or_what_is_there},
     domain::{JournalKind, Rejected, RestorePoint, WorkerRef},
     env::fs,
     node::backup::{OfflineNode, OldCluster, Restoring},
+    volume::history::{Earlier, Located, When},
 };
 
 /// The result for one worker.

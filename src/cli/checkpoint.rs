@@ -15,8 +15,8 @@ use crate::{
         arguments::{FloorArguments, Scope, checkpoint_name, journal_and_offset, worker_name},
         cannot, fields, moment, or_dash, table,
     },
-    domain::{CheckpointId, CommitCheckpoint, Epoch, JobName, JournalName, Offset, WorkerRef},
-    env::{fs, time},
+    domain::{CheckpointId, Epoch, JobName, JournalName, Offset, WorkerRef},
+    env::{fs, },
     pb,
 };
 
@@ -312,15 +312,10 @@ async fn commit(
     epoch: Epoch,
     is_complete: bool,
 ) -> Result<Exit, Failure> {
-    let commit = CommitCheckpoint {
-        worker: worker.clone(),
-        epoch,
-        id,
-        offsets: offsets.clone(),
-        at_unix_ms: time::unix_millis(),
-        is_complete,
-    };
-    let committed = context.client()?.commit_with_warning(commit).await;
+    let committed = context
+        .client()?
+        .commit_with_warning(worker, epoch, id, &offsets, is_complete)
+        .await;
     let (log_index, warning) = committed.map_err(|error| {
         let failure = Failure::from(error);
         if failure.exit == Exit::Timeout {

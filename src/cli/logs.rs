@@ -5,11 +5,11 @@ use std::time::Duration;
 use clap::Args;
 
 use crate::{
-    client::history::exact_time,
     console::{Context, Exit, Failure, arguments::positive_duration, output::plain, stop_signal},
     domain::WorkerRef,
     env::time,
     ssh::{self, Entry, Selection, remote::Route},
+    volume::history::exact_time,
 };
 
 /// Only a deployed program has its output in the hosts' journals. `dev` clusters deploy nothing.

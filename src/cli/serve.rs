@@ -8,7 +8,10 @@ use clap::Args;
 
 use super::{gateway, service_manager, setting_flags::SettingFlags};
 use crate::{
-    backup::archive,
+    backup::{
+        archive,
+        rehearsal::{self, Rehearse},
+    },
     client::{Client, ClientOptions},
     console::{
         Exit, Failure, exit,
@@ -23,7 +26,6 @@ use crate::{
         config::{ConfigFaults, ConfigLayer},
     },
     quote::quoted,
-    rehearsal::{self, Rehearse},
     storage::{StorageError, identity::begins_anew},
 };
 

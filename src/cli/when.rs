@@ -9,14 +9,13 @@ use jiff::{
 };
 
 use crate::{
-    client::{
-        Client, Floor,
-        history::{POSITION, When},
-    },
+    client::{Client, Floor},
     codec::wire::{checkpoint_id_from_pb, checkpoint_id_to_pb},
     console::{Failure, arguments},
-    domain::{JobName, RestorePoint, WorkerName, WorkerRef, history::is_bookmark_name},
+    domain::{JobName, RestorePoint, WorkerName, WorkerRef},
     env::time,
+    rules::history::is_bookmark_name,
+    volume::history::{POSITION, When},
 };
 
 const EXAMPLES: &str =

@@ -119,7 +119,6 @@ impl Client {
     }
 
     /// Revokes the certificate with this serial number, in lowercase hexadecimal. Safe to repeat.
-    #[cfg(feature = "cli")]
     pub(crate) async fn revoke(&self, serial: &str) -> Result<(), ClientError> {
         let plan = self.plan(format!("revoke certificate {serial}"), true);
         let request = pb::RevokeCertificate {
@@ -129,7 +128,6 @@ impl Client {
     }
 
     /// Records that a backup is complete, or that its workers were restored from it. Safe to repeat.
-    #[cfg(feature = "cli")]
     pub(crate) async fn record_backup(
         &self,
         taken_unix_ms: u64,

@@ -22,7 +22,6 @@ const MAKE_WITHIN: Duration = Duration::from_mins(5);
 /// How long a member may take for the next part of a file; for the first one it may have to read the whole file.
 const SILENCE_MAX: Duration = Duration::from_mins(1);
 /// A member checks an image at least so fast.
-#[cfg(feature = "cli")]
 const CHECKED_BYTES_PER_S: u64 = 1 << 20;
 /// An image, and the member that has it.
 #[derive(Debug, Clone)]
@@ -53,7 +52,6 @@ pub enum BackupPart {
 
 impl Client {
     /// A client of the node in this process that serves an opened backup.
-    #[cfg(feature = "cli")]
     pub(crate) fn over(
         address: &str,
         channel: tonic::transport::Channel,
@@ -167,7 +165,6 @@ impl Client {
     }
 
     /// Has the member look for corruption in its image. Returns what is corrupt, if anything.
-    #[cfg(feature = "cli")]
     pub(crate) async fn check_backup(
         &self,
         source: &BackupSource,

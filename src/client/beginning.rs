@@ -17,13 +17,13 @@ const HOLD_EVERY: Duration = Duration::from_secs(1);
 
 /// Keeps the servers from dropping a base, until this is dropped.
 #[derive(Debug)]
-pub(super) struct Hold {
+pub(crate) struct Hold {
     _calling: JoinSet<()>,
 }
 
 impl Client {
     /// The same client, which sees each journal with the newest base that is not after `at`.
-    pub(super) fn with_beginning(&self, at: Offset) -> Self {
+    pub(crate) fn with_beginning(&self, at: Offset) -> Self {
         Self {
             beginning: Some(at),
             ..self.clone()
@@ -62,7 +62,7 @@ impl Client {
     }
 
     /// Keeps this client's base of a journal between its reads.
-    pub(super) fn hold(&self, journal: JournalRef) -> Hold {
+    pub(crate) fn hold(&self, journal: JournalRef) -> Hold {
         let (client, mut calling) = (self.clone(), JoinSet::new());
         calling.spawn(async move {
             loop {

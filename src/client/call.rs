@@ -47,8 +47,8 @@ pub(super) struct Plan {
 
 /// One attempt at one node.
 #[derive(Debug)]
-pub(super) struct NodeCall {
-    pub(super) channel: Guarded,
+pub(crate) struct NodeCall {
+    pub(crate) channel: Guarded,
     /// For an answer in bulk: to be kept as long as that is read.
     pub(super) place: Option<Place>,
     /// How long the attempt may take.
@@ -58,7 +58,7 @@ pub(super) struct NodeCall {
 
 impl NodeCall {
     /// Wraps the message in a request that tells the node its deadline.
-    pub(super) fn request<T>(&self, message: T) -> Request<T> {
+    pub(crate) fn request<T>(&self, message: T) -> Request<T> {
         let mut request = super::beginning::named(message, self.beginning);
         request.set_timeout(self.limit);
         request
@@ -73,7 +73,7 @@ macro_rules! stub {
             .max_encoding_message_size($crate::domain::limits::MESSAGE_BYTES_MAX)
     };
 }
-pub(super) use stub;
+pub(crate) use stub;
 
 type AnyResponse = Box<dyn std::any::Any + Send>;
 type Attempt<'a> = dyn Fn(NodeCall) -> BoxFuture<'a, Result<AnyResponse, Status>> + Sync + 'a;
@@ -96,7 +96,7 @@ struct Attempts {
 
 impl Client {
     /// The default: any node, until the client's timeout.
-    pub(super) fn plan(&self, what: impl Into<String>, repeatable: bool) -> Plan {
+    pub(crate) fn plan(&self, what: impl Into<String>, repeatable: bool) -> Plan {
         let options = self.options();
         let attempt_timeout = if repeatable {
             options.attempt_timeout
@@ -125,7 +125,7 @@ impl Client {
 
     /// Makes a call, at the leader if it is known, else at any node. Repeats it while that can do no harm and there is time. Also
     /// returns the address that answered.
-    pub(super) async fn call<T, F, A>(
+    pub(crate) async fn call<T, F, A>(
         &self,
         plan: Plan,
         attempt: F,

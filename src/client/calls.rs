@@ -10,10 +10,10 @@ use super::{
 };
 use crate::{
     codec::{CodecError, wire},
+    domain::wire::Field,
     domain::{
-        Addresses, BeginFold, CheckpointId, CommitCheckpoint, Epoch, JobName, JournalName,
-        JournalRef, Offset, OpenWorker, PruneJournal, Rejected, RemoveWorker, RestorePoint,
-        Retention, SetRetention, TakenOver, Takeover, Truncate, WorkerRef,
+        Addresses, CheckpointId, Epoch, JobName, JournalName, JournalRef, Offset, Rejected,
+        RestorePoint, Retention, TakenOver, WorkerRef,
     },
     env::time::{self, Instant},
     pb::{
@@ -45,7 +45,7 @@ macro_rules! unary {
             .await
     }};
 }
-pub(super) use unary;
+pub(crate) use unary;
 
 /// The error for an answer that does not parse.
 pub(super) fn bad_answer(what: String, node: String, error: &CodecError) -> ClientError {
@@ -120,11 +120,11 @@ impl Client {
         worker: &WorkerRef,
         epoch: Option<Epoch>,
     ) -> Result<(Epoch, bool), ClientError> {
-        let open = pb::OpenWorker::from(OpenWorker {
-            worker: worker.clone(),
-            epoch,
+        let open = pb::OpenWorker {
+            worker: worker.to_pb(),
+            epoch: epoch.to_pb(),
             at_unix_ms: time::unix_millis(),
-        });
+        };
         let plan = self.plan(format!("open worker {worker}"), true);
         let (opened, _) = unary!(self, plan, WorkersClient.open(open))?;
         Ok((Epoch(opened.epoch), opened.created))
@@ -167,15 +167,15 @@ impl Client {
         options: TakeoverOptions,
     ) -> Result<TakenOver, ClientError> {
         let what = format!("take over worker {worker}");
-        let mut takeover = pb::Takeover::from(Takeover {
-            worker: worker.clone(),
-            expected_epoch: options.expected_epoch,
-            point: options.point,
+        let mut takeover = pb::Takeover {
+            worker: worker.to_pb(),
+            expected_epoch: options.expected_epoch.to_pb(),
+            point: Some(options.point.into()),
             by: options.by,
             at_unix_ms: time::unix_millis(),
-            endpoint: options.endpoint,
-            consent: Some(options.consent),
-        });
+            endpoint: options.endpoint.to_pb(),
+            consent: Some(options.consent.into()),
+        };
         let (mut first_revision, mut silence) = (None, Duration::ZERO);
         loop {
             let plan = self.plan(what.clone(), options.expected_epoch.is_some());
@@ -222,13 +222,13 @@ impl Client {
         worker: &WorkerRef,
         options: RemoveOptions,
     ) -> Result<Option<u64>, ClientError> {
-        let remove = pb::RemoveWorker::from(RemoveWorker {
-            worker: worker.clone(),
-            expected_epoch: options.expected_epoch,
+        let remove = pb::RemoveWorker {
+            worker: worker.to_pb(),
+            expected_epoch: options.expected_epoch.to_pb(),
             at_once: options.at_once,
             by: options.by,
             at_unix_ms: time::unix_millis(),
-        });
+        };
         let plan = self.plan(format!("remove worker {worker}"), false);
         let (removed, _) = unary!(self, plan, WorkersClient.remove(remove))?;
         Ok(removed.kept_until_unix_ms)
@@ -245,11 +245,11 @@ impl Client {
         checkpoints: Option<u32>,
         time_ms: Option<u64>,
     ) -> Result<Retention, ClientError> {
-        let set = pb::SetRetention::from(SetRetention {
-            job: job.cloned(),
+        let set = pb::SetRetention {
+            job: job.map(ToString::to_string),
             checkpoints,
             time_ms,
-        });
+        };
         let what = match job {
             Some(job) => format!("set the retention of job {job}"),
             None => "set the default retention".to_owned(),
@@ -319,11 +319,11 @@ impl Client {
         epoch: Epoch,
         at: Offset,
     ) -> Result<Offset, ClientError> {
-        let truncate = pb::Truncate::from(Truncate {
-            journal: journal.clone(),
-            epoch,
-            at,
-        });
+        let truncate = pb::Truncate {
+            journal: journal.to_pb(),
+            epoch: epoch.to_pb(),
+            at: at.0,
+        };
         let plan = self.plan(format!("cut journal {journal} at {at}"), false);
         let (truncated, _) = unary!(self, plan, JournalsClient.truncate(truncate))?;
         Ok(Offset(truncated.tail))
@@ -333,18 +333,17 @@ impl Client {
     ///
     /// # Errors
     /// `Rejected`; or as any call.
-    pub(super) async fn begin_fold(&self, begin: BeginFold) -> Result<(), ClientError> {
+    pub(crate) async fn begin_fold(
+        &self,
+        journal: &JournalRef,
+        begin: pb::BeginFold,
+    ) -> Result<(), ClientError> {
         let what = match begin.rewind {
-            Some(_) => format!("rewind worker {}", begin.journal.owner),
-            None => format!("compact journal {}", begin.journal),
+            Some(_) => format!("rewind worker {}", journal.owner),
+            None => format!("compact journal {journal}"),
         };
         let plan = self.plan(what, true);
-        unary!(
-            self,
-            plan,
-            JournalsClient.begin_fold(pb::BeginFold::from(begin))
-        )
-        .map(drop)
+        unary!(self, plan, JournalsClient.begin_fold(begin)).map(drop)
     }
 
     /// Removes a journal unless it is needed; returns the checkpoint that needs it: the recovery line, or a newer one. Then nothing has
@@ -361,7 +360,7 @@ impl Client {
     }
 
     /// The same, but refused with `WrongOffset` if the journal has another tail than the expected one.
-    pub(super) async fn prune_journal_ending_at(
+    pub(crate) async fn prune_journal_ending_at(
         &self,
         journal: &JournalRef,
         epoch: Epoch,
@@ -369,16 +368,12 @@ impl Client {
     ) -> Result<Option<CheckpointId>, ClientError> {
         let what = format!("remove journal {journal}");
         let plan = self.plan(what.clone(), false);
-        let prune = PruneJournal {
-            journal: journal.clone(),
-            epoch,
-            expected_tail,
+        let prune = pb::PruneJournal {
+            journal: journal.to_pb(),
+            epoch: epoch.to_pb(),
+            expected_tail: expected_tail.to_pb(),
         };
-        let (pruned, node) = unary!(
-            self,
-            plan,
-            JournalsClient.prune(pb::PruneJournal::from(prune))
-        )?;
+        let (pruned, node) = unary!(self, plan, JournalsClient.prune(prune))?;
         let needed_by = pruned
             .needed_by
             .map(|id| wire::checkpoint_id_from_pb(Some(id)));
@@ -401,15 +396,9 @@ impl Client {
         id: CheckpointId,
         offsets: BTreeMap<JournalName, Offset>,
     ) -> Result<u64, ClientError> {
-        let commit = CommitCheckpoint {
-            worker: worker.clone(),
-            epoch,
-            id,
-            offsets,
-            at_unix_ms: time::unix_millis(),
-            is_complete: false,
-        };
-        let (log_index, warning) = self.commit_with_warning(commit).await?;
+        let (log_index, warning) = self
+            .commit_with_warning(worker, epoch, id, &offsets, false)
+            .await?;
         if let Some(warning) = warning {
             tracing::warn!("{warning}");
         }
@@ -419,13 +408,25 @@ impl Client {
     /// The same, but the caller shows the server's warning.
     pub(crate) async fn commit_with_warning(
         &self,
-        commit: CommitCheckpoint,
+        worker: &WorkerRef,
+        epoch: Epoch,
+        id: CheckpointId,
+        offsets: &BTreeMap<JournalName, Offset>,
+        is_complete: bool,
     ) -> Result<(u64, Option<String>), ClientError> {
-        let what = format!(
-            "commit checkpoint {} of worker {}",
-            commit.id, commit.worker
-        );
-        let (plan, commit) = (self.plan(what, true), pb::CommitCheckpoint::from(commit));
+        let plan = self.plan(format!("commit checkpoint {id} of worker {worker}"), true);
+        let named = |(name, offset): (&JournalName, &Offset)| pb::NamedOffset {
+            journal: name.to_string(),
+            offset: offset.0,
+        };
+        let commit = pb::CommitCheckpoint {
+            worker: worker.to_pb(),
+            epoch: epoch.0,
+            id: id.to_pb(),
+            offsets: offsets.iter().map(named).collect(),
+            at_unix_ms: time::unix_millis(),
+            is_complete,
+        };
         let attempt = |call: NodeCall| {
             let request = call.request(commit.clone());
             async move {

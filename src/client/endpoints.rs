@@ -17,7 +17,8 @@ use super::{
 };
 use crate::{
     codec::{CodecError, wire},
-    domain::{Addresses, Endpoint, JobName, Rejected, SetEndpoint, WorkerRef},
+    domain::wire::Field,
+    domain::{Addresses, Endpoint, JobName, Rejected, WorkerRef},
     env::time,
     pb::{self, workers_client::WorkersClient},
 };
@@ -39,13 +40,13 @@ impl Client {
         addresses: Addresses,
         by: &str,
     ) -> Result<u64, ClientError> {
-        let set = pb::SetEndpoint::from(SetEndpoint {
-            worker: worker.clone(),
+        let set = pb::SetEndpoint {
+            worker: worker.to_pb(),
             expected_generation,
-            addresses,
+            addresses: addresses.to_pb(),
             by: by.to_owned(),
             at_unix_ms: time::unix_millis(),
-        });
+        };
         let what = format!("set the endpoint of worker {worker}");
         let plan = self.plan(what, expected_generation.is_some());
         let (set, _) = unary!(self, plan, WorkersClient.set_endpoint(set))?;

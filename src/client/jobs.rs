@@ -7,9 +7,10 @@ use super::{
 };
 use crate::{
     codec::wire::{checkpoint_id_from_pb, checkpoint_id_to_pb},
+    domain::wire::Field,
     domain::{
-        CheckpointId, ClusterVersion, JobName, JoinRollback, Rejected, RestorePoint, TakenOver,
-        WorkerName, WorkerRef,
+        CheckpointId, ClusterVersion, JobName, Rejected, RestorePoint, TakenOver, WorkerName,
+        WorkerRef,
     },
     env::rng,
     pb::{self, change_job::Step, jobs_client::JobsClient},
@@ -173,14 +174,14 @@ impl Client {
     ) -> Result<TakenOver, ClientError> {
         let what = format!("restore worker {worker} for rollback {rollback_epoch}");
         let plan = self.plan(what.clone(), options.expected_epoch.is_some());
-        let join = pb::JoinRollback::from(JoinRollback {
-            worker: worker.clone(),
+        let join = pb::JoinRollback {
+            worker: worker.to_pb(),
             rollback_epoch,
-            expected_epoch: options.expected_epoch,
+            expected_epoch: options.expected_epoch.to_pb(),
             by: options.by,
             at_unix_ms: 0,
-            endpoint: options.endpoint,
-        });
+            endpoint: options.endpoint.to_pb(),
+        };
         let (taken, node) = unary!(self, plan, JobsClient.join_rollback(join))?;
         TakenOver::try_from(taken).map_err(|error| bad_answer(what, node, &error))
     }
@@ -235,7 +236,6 @@ impl Client {
         Ok(old)
     }
 
-    #[cfg(feature = "cli")]
     pub(crate) async fn step_rewind(
         &self,
         job: &JobName,
@@ -250,7 +250,6 @@ impl Client {
         self.change_job(&format!("rewind job {job}"), request).await
     }
 
-    #[cfg(feature = "cli")]
     pub(crate) async fn archive_run_only(
         &self,
         job: &JobName,
@@ -262,7 +261,6 @@ impl Client {
     }
 
     /// Retires all workers. It is not repeated, because the job may have been restored by then.
-    #[cfg(feature = "cli")]
     pub(crate) async fn retire_job(&self, job: &JobName, by: String) -> Result<(), ClientError> {
         let plan = self.plan(format!("remove job {job}"), false);
         let request = pb::ChangeJob {

@@ -105,7 +105,7 @@ impl Directory {
 
     /// All known addresses, in the order to try them: the leader, then those without a failure, then the one that failed longest
     /// ago.
-    pub(super) fn candidates(&self) -> Vec<String> {
+    pub(crate) fn candidates(&self) -> Vec<String> {
         let mut addresses = self.addresses();
         addresses.sort_by_key(|address| {
             let leads = self.leader() == Some(address);

@@ -14,7 +14,6 @@
 //! read            a range of a journal, verified; goes on at another node when one fails
 //! restore         fence, fetch from all members, verify, replay, rename into place
 //! JournaledDir    ordinary files whose every change is streamed to the cluster
-//! mirror_dir      follows journal files that a worker writes by itself (with the command line only)
 //! ```
 
 #![warn(missing_docs)]
@@ -22,9 +21,9 @@
 mod admin;
 mod append;
 mod backup;
-mod beginning;
-mod call;
-mod calls;
+pub(crate) mod beginning;
+pub(crate) mod call;
+pub(crate) mod calls;
 mod choice;
 mod connections;
 mod consumer;
@@ -32,33 +31,28 @@ pub mod dump;
 mod endpoints;
 mod error;
 mod failure;
-mod files;
-#[cfg(any(feature = "cli", sim))]
-#[cfg_attr(sim, allow(unused, reason = "the simulation has no commands"))]
-pub(crate) mod history;
-mod identity;
+pub(crate) mod files;
+pub(crate) mod identity;
 pub(crate) mod jobs;
-mod journaled_dir;
+pub(crate) mod journaled_dir;
 mod leader;
 pub(crate) mod lease;
 mod lists;
-mod local_journal;
-mod mirror;
+pub(crate) mod local_journal;
+pub(crate) mod mirror;
 mod patience;
 mod read;
-mod read_files;
+pub(crate) mod read_files;
 pub mod replay;
 pub mod restore;
 pub(crate) mod retry;
-mod small_file;
+pub(crate) mod small_file;
 mod stream_job;
 mod survey;
-#[cfg(test)]
-#[cfg(feature = "server")]
-mod testing;
-#[cfg(test)]
-#[cfg(feature = "server")]
-mod tests;
+#[cfg(all(test, feature = "server"))]
+pub(crate) mod testing;
+#[cfg(all(test, feature = "server"))]
+pub(crate) mod tests;
 pub(crate) mod volume;
 mod waiting;
 
@@ -76,7 +70,6 @@ pub use calls::*;
 pub use consumer::Consumer;
 pub use endpoints::EndpointWatch;
 pub use error::{ClientError, Effect, ErrorKind, Tried};
-#[cfg(feature = "cli")]
 pub(crate) use files::{sync_each, sync_tree_on};
 pub use identity::{IDENTITY_FILE, WorkerIdentity};
 pub use jobs::RollbackOptions;
@@ -85,8 +78,6 @@ pub use journaled_dir::{FoldOptions, JournaledDir, JournaledDirOptions, Receipt}
 pub use leader::DEFAULT_PORT;
 pub use lease::Silences;
 pub use lists::ListedEndpoints;
-#[cfg(feature = "cli")]
-pub use mirror::dir as mirror_dir;
 pub use mirror::{JournalMirror, MirrorHandle, MirrorStatus};
 pub use read::{Floor, JournalReader};
 pub use stream_job::{CopyPoint, Job, JobError, JobWorker, ResumeOptions};
@@ -253,7 +244,7 @@ impl Client {
         &self.inner.connections.dialer
     }
 
-    fn directory(&self) -> MutexGuard<'_, Directory> {
+    pub(crate) fn directory(&self) -> MutexGuard<'_, Directory> {
         self.inner.directory.lock()
     }
 

@@ -71,7 +71,6 @@ pub(super) struct NodeRead {
     place: Place,
 }
 
-#[cfg(feature = "cli")]
 impl Client {
     /// The same client, whose long reads yield to commits unless `background` is `None`.
     pub(crate) fn reading_in(&self, background: Option<wire::metadata::Background>) -> Self {
@@ -233,7 +232,7 @@ impl Client {
     }
 
     /// The same, but a given node is asked `first`.
-    pub(super) async fn read_preferring(
+    pub(crate) async fn read_preferring(
         &self,
         first: Option<String>,
         journal: &JournalRef,
@@ -272,7 +271,7 @@ impl JournalReader {
     }
 
     /// The address of the member that is being read.
-    pub(super) fn member(&self) -> Option<&str> {
+    pub(crate) fn member(&self) -> Option<&str> {
         self.open.as_ref().map(|(address, _)| address.as_str())
     }
 

@@ -22,7 +22,7 @@ type Call = (Streaming<pb::ReadFilesResponse>, Option<Place>);
 
 impl pb::ReadFilesRequest {
     /// Selects nothing yet of the files at a position.
-    pub(super) fn at(journal: &pb::JournalStat, position: Offset) -> Self {
+    pub(crate) fn at(journal: &pb::JournalStat, position: Offset) -> Self {
         Self {
             journal: journal.journal.clone(),
             id: journal.id,
@@ -33,13 +33,13 @@ impl pb::ReadFilesRequest {
     }
 }
 
-pub(super) enum Answer {
+pub(crate) enum Answer {
     Parts(pb::FileParts),
     /// The files are those at this position.
     End(Offset),
 }
 
-pub(super) struct FilesReader<'a> {
+pub(crate) struct FilesReader<'a> {
     client: &'a Client,
     plan: Plan,
     request: pb::ReadFilesRequest,
@@ -49,7 +49,7 @@ pub(super) struct FilesReader<'a> {
 }
 
 impl<'a> FilesReader<'a> {
-    pub(super) fn new(
+    pub(crate) fn new(
         client: &'a Client,
         worker: &WorkerRef,
         request: pb::ReadFilesRequest,
@@ -67,12 +67,11 @@ impl<'a> FilesReader<'a> {
     }
 
     /// The address of the member that has given the last answer.
-    #[cfg(feature = "cli")]
     pub(super) fn member(&self) -> &str {
         self.open.as_ref().map_or("", |(_, member)| member)
     }
 
-    pub(super) async fn next(&mut self) -> Result<Answer, ClientError> {
+    pub(crate) async fn next(&mut self) -> Result<Answer, ClientError> {
         loop {
             let began = Instant::now();
             let ((mut answers, place), member) = match self.open.take() {

@@ -28,7 +28,7 @@ impl Backoff {
     }
 
     /// The pauses of a stream, which reconnects for ever. A killed leader is replaced within tens of milliseconds.
-    pub(super) fn of_streams() -> Self {
+    pub(crate) fn of_streams() -> Self {
         Self::new(Duration::from_millis(8), Duration::from_secs(2))
     }
 

@@ -9,7 +9,7 @@ use crate::env::fs::{self, File};
 ///
 /// # Errors
 /// `Local` when it cannot be read; `LocalState` when it is longer than `bytes_max`, or not text.
-pub(super) fn read(path: &Path, bytes_max: u64, next: &str) -> Result<Option<String>, ClientError> {
+pub(crate) fn read(path: &Path, bytes_max: u64, next: &str) -> Result<Option<String>, ClientError> {
     let read = |error| ClientError::local("read", path, error);
     if !fs::exists(path).map_err(read)? {
         return Ok(None);
@@ -28,7 +28,7 @@ pub(super) fn read(path: &Path, bytes_max: u64, next: &str) -> Result<Option<Str
 ///
 /// # Errors
 /// `Local` when a file operation fails; `LocalState` when another process is replacing the file.
-pub(super) fn replace(path: &Path, new: &Path, content: &[u8]) -> Result<(), ClientError> {
+pub(crate) fn replace(path: &Path, new: &Path, content: &[u8]) -> Result<(), ClientError> {
     let write = |error| ClientError::local("write", path, error);
     let file = fs::open_or_create(new).map_err(write)?;
     // The previous owner of the lock may have renamed this file into place.
@@ -51,7 +51,7 @@ pub(super) fn replace(path: &Path, new: &Path, content: &[u8]) -> Result<(), Cli
 ///
 /// # Errors
 /// `Local` when a file operation fails.
-pub(super) fn write_unsynced(path: &Path, content: &[u8]) -> Result<(), ClientError> {
+pub(crate) fn write_unsynced(path: &Path, content: &[u8]) -> Result<(), ClientError> {
     let written = fs::open_or_create(path).and_then(|file| fs::write_all_at(&file, content, 0));
     written.map_err(|error| ClientError::local("write", path, error))
 }

@@ -2,15 +2,11 @@
 
 mod checked;
 pub mod evlog;
-#[cfg(test)]
-mod golden;
 pub mod incremental;
-pub mod key;
 pub mod legacy;
 pub mod ops;
 #[cfg(test)]
 mod testing;
-pub mod value;
 pub mod wire;
 
 pub use checked::CheckedBytes;

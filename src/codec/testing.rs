@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 
-use crate::domain::{Journal, JournalId, Offset, OffsetRange, journal::Part};
 use proptest::sample::Index;
 
 /// The bytes that a vector of hexadecimal digits spells.
@@ -28,27 +27,4 @@ pub(super) fn split(whole: &Bytes, cuts: &[Index]) -> Vec<Bytes> {
     cuts.windows(2)
         .map(|ends| whole.slice(ends[0]..ends[1]))
         .collect()
-}
-
-impl Journal {
-    /// All its bytes, as they are read from a store that has these.
-    pub(crate) fn whole(&self, stored: &std::collections::BTreeMap<JournalId, Vec<u8>>) -> Vec<u8> {
-        let mut whole = Vec::new();
-        while (whole.len() as u64) < self.tail.0 {
-            let rest = OffsetRange {
-                from: Offset(whole.len() as u64),
-                to: self.tail,
-            };
-            match self.part(rest) {
-                Part::Padding(gap, part) => {
-                    whole.extend_from_slice(&super::ops::padding(gap, part))
-                }
-                Part::Stored(holder, part) => {
-                    let part = [part.from, part.to].map(|at| usize::try_from(at.0).unwrap());
-                    whole.extend(&stored[&holder][part[0]..part[1]]);
-                }
-            }
-        }
-        whole
-    }
 }

@@ -1,11 +1,8 @@
-//! A worker's checkpoint: the point up to which its journals belong together.
+//! The id of a checkpoint: of a point up to which a worker's journals belong together.
 
-use std::{collections::BTreeMap, fmt, str::FromStr};
+use std::{fmt, str::FromStr};
 
-use super::{
-    ids::{JournalId, NameError},
-    offset::Offset,
-};
+use super::ids::NameError;
 
 /// Why a wait for a checkpoint has failed.
 pub(crate) const DISCARDED: &str =
@@ -42,28 +39,5 @@ impl FromStr for CheckpointId {
                 expected: "42 or 0:42",
             }),
         }
-    }
-}
-
-/// A durable checkpoint of one worker.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Checkpoint {
-    /// Its id.
-    pub id: CheckpointId,
-    /// The end, in each journal, of the bytes that it covers. A journal that is missing here is covered up to 0.
-    pub offsets: BTreeMap<JournalId, Offset>,
-    /// The log index that committed it: any member that has applied this index can serve the checkpoint.
-    pub log_index: u64,
-    /// The proposer's wall clock, in milliseconds since 1970: for people, and for the job's [`Retention`](super::Retention).
-    pub at_unix_ms: u64,
-    /// Whether it was recognised in a legacy worker's journals, and not committed by a call.
-    pub found: bool,
-}
-
-impl Checkpoint {
-    /// The end of the bytes that it covers in a journal.
-    #[must_use]
-    pub fn covered(&self, journal: JournalId) -> Offset {
-        self.offsets.get(&journal).copied().unwrap_or_default()
     }
 }

@@ -55,7 +55,6 @@ const _: () = assert!(
     "at each limit there is something that no rollback needs"
 );
 /// Most positions whose times one call asks for.
-#[cfg(feature = "server")]
 pub(crate) const POSITIONS_MAX: usize = 4096;
 /// Most times of one worker that can be restored: two years of changes in every second.
 pub(crate) const MARKS_MAX: usize = 1 << 16;
@@ -86,5 +85,10 @@ const _: () = assert!(
 );
 
 /// How fast a host's scrub has a server read its disk.
-#[cfg(feature = "server")]
 pub(crate) const SCRUB_BYTES_PER_SECOND: u64 = 32 << 20;
+
+/// By default a worker asks for no fold of a shorter history.
+pub(crate) const FOLD_BYTES_MIN: u64 = 64 << 20;
+
+/// Most ranges of files in one request of `Journals/ReadFiles`.
+pub(crate) const RANGES_MAX: usize = 30_000;

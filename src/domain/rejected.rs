@@ -3,12 +3,10 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use super::{
-    checkpoint::CheckpointId,
+    CheckpointId, JournalKind, TakeoverInfo,
     ids::{JobName, JournalId, JournalRef, NodeId, WorkerName, WorkerRef},
-    journal::JournalKind,
     offset::Offset,
     token::{Epoch, FencingToken, Writer},
-    worker::TakeoverInfo,
 };
 
 /// The things that `TooLarge` and `TooMany` can be about. They travel as text, so each must be in [`what::ALL`].

@@ -1,11 +1,7 @@
 //! How long a job keeps its earlier checkpoints, and the bytes of retired workers.
 
-use super::{
-    checkpoint::{Checkpoint, CheckpointId},
-    ids::{JobId, JobName},
-    limits::CHECKPOINTS_PER_WORKER_MAX,
-    worker::Worker,
-};
+use super::limits::CHECKPOINTS_PER_WORKER_MAX;
+use crate::pb;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
@@ -42,41 +38,22 @@ impl Retention {
     pub fn end(self, since_unix_ms: u64) -> Option<u64> {
         since_unix_ms.checked_add(self.time_ms)
     }
+}
 
-    fn is_over(self, since_unix_ms: u64, now_unix_ms: u64) -> bool {
-        self.end(since_unix_ms).is_some_and(|end| end < now_unix_ms)
-    }
-
-    /// Whether a worker was retired long enough ago to go.
-    #[must_use]
-    pub fn ends_for(self, worker: &Worker, now_unix_ms: u64) -> bool {
-        let retired = worker.retired_at_unix_ms;
-        retired.is_some_and(|since| self.is_over(since, now_unix_ms))
-    }
-
-    /// The checkpoints of a worker that go, while its job's recovery line is at `line`.
-    pub fn expired(
-        self,
-        worker: &Worker,
-        line: CheckpointId,
-        now_unix_ms: u64,
-    ) -> impl Iterator<Item = CheckpointId> {
-        let older = worker.checkpoints.range(..line).rev();
-        let goes = move |(newer, checkpoint): &(u32, &Checkpoint)| {
-            *newer >= self.checkpoints || self.is_over(checkpoint.at_unix_ms, now_unix_ms)
-        };
-        let older = (0..).zip(older.map(|(_, checkpoint)| checkpoint));
-        older.filter(goes).map(|(_, checkpoint)| checkpoint.id)
+impl From<Retention> for pb::Retention {
+    fn from(retention: Retention) -> Self {
+        Self {
+            checkpoints: retention.checkpoints,
+            time_ms: retention.time_ms,
+        }
     }
 }
 
-/// The record of a retention that was set.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct JobRecord {
-    /// The job's number, or [`JobId::DEFAULTS`].
-    pub id: JobId,
-    /// The job; `None` in the record of the defaults.
-    pub job: Option<JobName>,
-    /// What was set.
-    pub retention: Retention,
+impl From<pb::Retention> for Retention {
+    fn from(retention: pb::Retention) -> Self {
+        Self {
+            checkpoints: retention.checkpoints,
+            time_ms: retention.time_ms,
+        }
+    }
 }

@@ -2,11 +2,9 @@
 
 use super::{Finding, Report};
 use crate::{
-    domain::{
-        ByteSize,
-        job::space::{JobSpace, TIGHT_PERCENT},
-    },
+    domain::ByteSize,
     quote::argument,
+    rules::job::space::{JobSpace, TIGHT_PERCENT},
 };
 
 pub(super) fn held_back(report: &Report, found: &mut Finding) {

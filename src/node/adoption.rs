@@ -9,9 +9,10 @@ use super::{
     tasks,
 };
 use crate::{
-    domain::{ClusterId, Member, NodeId},
+    domain::{ClusterId, NodeId},
     env::time::Instant,
     raft::PeerIdentity,
+    rules::Member,
     storage,
 };
 

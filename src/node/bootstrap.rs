@@ -12,16 +12,17 @@ use super::{
 };
 use crate::{
     codec::wire::{ErrorCode, detail_of},
-    domain::{ClusterId, ClusterVersion, Command, Member, NodeId, Outcome, limits::MEMBERS_MAX},
+    domain::{ClusterId, ClusterVersion, NodeId, limits::MEMBERS_MAX},
     env::{
         net, rng, task,
         time::{self, Instant},
     },
-    pb,
     pb::{
-        change_members_request::Change, cluster_client::ClusterClient, join_progress::Phase as Step,
+        self, change_members_request::Change, cluster_client::ClusterClient,
+        join_progress::Phase as Step,
     },
     raft::{Group, PeerIdentity},
+    rules::{Command, Member, Outcome},
 };
 
 /// How long to wait for another node in each step.

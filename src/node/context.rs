@@ -25,7 +25,7 @@ use super::{
     tasks::scrub::Scrubs,
 };
 use crate::{
-    domain::{ClusterId, Member, NodeId},
+    domain::{ClusterId, NodeId},
     env::{
         rng,
         sync::Mutex,
@@ -33,6 +33,7 @@ use crate::{
         time::{self, Instant},
     },
     raft::{self, Group, GroupOptions, PeerIdentity},
+    rules::Member,
     storage::{
         self, StorageError,
         gate::WriteGate,

@@ -5,17 +5,17 @@ use std::{fmt, time::Duration};
 use tonic::transport::Channel;
 
 use crate::{
-    domain::{ClusterId, Member, NodeId, limits::MESSAGE_BYTES_MAX},
+    domain::{ClusterId, NodeId, limits::MESSAGE_BYTES_MAX},
     env::{
         net::{self, Channels, Dialer},
         time,
     },
-    pb,
     pb::{
-        bootstrap_client::BootstrapClient, cluster_client::ClusterClient,
+        self, bootstrap_client::BootstrapClient, cluster_client::ClusterClient,
         forward_client::ForwardClient, journals_client::JournalsClient,
     },
     raft::{Group, PeerIdentity, replaced},
+    rules::Member,
 };
 
 /// How long a node may take to answer a probe, with a new connection.

@@ -3,11 +3,11 @@
 use std::{cmp::Reverse, time::Duration};
 
 use crate::{
-    domain::{Member, NodeId},
+    domain::NodeId,
     env::time::{self, Instant},
-    pb,
-    pb::change_members_request::Change,
+    pb::{self, change_members_request::Change},
     raft::{Group, GroupStatus, MemberProgress, ProposeError, Role},
+    rules::Member,
 };
 
 /// Leadership is not handed to a voter that has not answered for this long.

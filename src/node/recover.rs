@@ -14,9 +14,10 @@ use std::{
 };
 
 use crate::{
-    domain::{ClusterId, NodeId, State},
+    domain::{ClusterId, NodeId},
     env::{fs, rng, task},
     raft::{StoppedGroup, begin_restored, end_of_image, last_lost},
+    rules::State,
     storage::{
         DataDir, Identity, StorageError, WriteGate, crashsafe,
         identity::{self, OldData, parts},

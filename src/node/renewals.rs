@@ -7,12 +7,12 @@ use tonic::Status;
 
 use super::{router::Router, status::NodeError};
 use crate::{
-    domain::{ChangeLease, ChangeLeases, Command, Outcome},
     env::{
         task,
         time::{self, Instant},
     },
     pb,
+    rules::{ChangeLease, ChangeLeases, Command, Outcome},
 };
 
 /// The least time between two entries. A renewal that comes after a longer pause does not wait.

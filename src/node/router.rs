@@ -13,15 +13,15 @@ use super::{
     status::{NodeError, may_try_again},
 };
 use crate::{
-    codec::wire::{ErrorCode, detail_of, outcome_from_pb, outcome_to_pb},
-    domain::{ClusterVersion, Command, NodeId, Outcome},
+    codec::wire::{ErrorCode, detail_of},
+    domain::{ClusterVersion, NodeId},
     env::{
         net,
         time::{self, Instant},
     },
-    pb,
-    pb::forward_client::ForwardClient,
+    pb::{self, forward_client::ForwardClient},
     raft::{Group, ProposeError, Proposed},
+    rules::{Command, Outcome, outcome_from_pb, outcome_to_pb},
 };
 
 /// Pause between two attempts.

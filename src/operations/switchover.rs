@@ -5,7 +5,7 @@
 use crate::{
     client::{Client, Effect},
     console::{Exit, Failure, Progress, output::whoami},
-    domain::{WorkerRef, lease::host_of},
+    domain::{WorkerRef, runner::host_of},
     env::{
         rng,
         time::{self, Duration, Instant},

@@ -10,8 +10,9 @@ use super::{
     types::{AppliedMark, SnapshotMeta, TypeConfig},
 };
 use crate::{
-    domain::{JournalId, Offset, OffsetRange, State},
+    domain::{JournalId, Offset, OffsetRange},
     env::{fs, sync::RwLock, task, time},
+    rules::State,
     storage::{
         StorageError, is_corrupt_read,
         state::{StateStore, StateWriter},

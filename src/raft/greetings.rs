@@ -17,9 +17,10 @@ use super::{
 };
 use crate::{
     codec::wire::{ErrorCode, detail_of},
-    domain::{Member, NodeId, limits::MESSAGE_BYTES_MAX},
+    domain::{NodeId, limits::MESSAGE_BYTES_MAX},
     env::{task, time},
     pb,
+    rules::Member,
     storage::wal::Wal,
 };
 

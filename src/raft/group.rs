@@ -42,11 +42,9 @@ use super::{
     types::{Answer, Peer, Proposal, TypeConfig},
 };
 use crate::{
-    codec::wire::encode_command,
-    domain::{
-        ClusterVersion, Command, Member, NodeId, Outcome, Rejected, limits::COMMAND_BYTES_MAX,
-    },
+    domain::{ClusterVersion, NodeId, Rejected, limits::COMMAND_BYTES_MAX},
     env::{net::Dialer, task, time},
+    rules::{Command, Member, Outcome, encode_command},
     storage::{
         StorageError,
         state::StateStore,

@@ -13,13 +13,14 @@ use tonic::{Code, Status, transport::Channel};
 use super::{disks::Disks, state_check::StateCheck, state_machine::StateView};
 use crate::{
     codec::wire::{ErrorCode, attach_detail},
-    domain::{ClusterId, GroupId, Member, NodeId, limits::MEMBERS_MAX},
+    domain::{ClusterId, GroupId, NodeId, limits::MEMBERS_MAX},
     env::{
         net::{Channels, Dialer},
         sync::Mutex,
         time,
     },
     pb::{self, raft_client::RaftClient},
+    rules::Member,
 };
 
 /// This node as it presents itself to the other members.

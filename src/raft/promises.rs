@@ -31,7 +31,7 @@ use super::{
     },
 };
 use crate::{
-    codec::{CodecError, value},
+    codec::CodecError,
     domain::{NodeId, limits::MEMBERS_MAX},
     env::{
         sync::Mutex,
@@ -39,6 +39,7 @@ use crate::{
         time::{self, Instant},
     },
     pb,
+    rules::value,
     storage::{
         StorageError, crashsafe, disk_failed,
         wal::{self, Wal},

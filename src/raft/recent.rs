@@ -10,11 +10,12 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 
 use crate::{
-    domain::{JournalId, Offset, OffsetRange, State, StoreChange},
+    domain::{JournalId, Offset, OffsetRange},
     env::{
         sync::Mutex,
         time::{Duration, Instant},
     },
+    rules::{State, StoreChange},
 };
 
 /// What a chunk costs beside its bytes.

@@ -36,10 +36,10 @@ use super::{
     worker_changes::WorkerChanges,
 };
 use crate::{
-    codec::wire::decode_command,
-    domain::{Member, NodeId, State, StoreChange},
+    domain::NodeId,
     env::{rng, sync::RwLock, task},
     planted::{self, Bug},
+    rules::{Member, State, StoreChange, decode_command},
     storage::{
         StorageError,
         state::{StateBatch, StateStore, StateWriter},

@@ -9,7 +9,7 @@ use super::{
     promises::LostPromise,
     types::{TypeConfig, member},
 };
-use crate::domain::{Member, NodeId};
+use crate::{domain::NodeId, rules::Member};
 
 /// A node's role in its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

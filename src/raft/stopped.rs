@@ -16,11 +16,12 @@ use super::{
     },
 };
 use crate::{
-    codec::wire::{decode_command, encode_command},
-    domain::{
-        ClusterVersion, Command, FencePast, Member, NodeId, NoteRestore, RaiseVersion, State,
-    },
+    domain::{ClusterVersion, NodeId},
     env::time,
+    rules::{
+        Command, FencePast, Member, NoteRestore, RaiseVersion, State, decode_command,
+        encode_command,
+    },
     storage::{StorageError, state::StateStore, wal},
 };
 
@@ -106,7 +107,7 @@ impl StoppedGroup {
 
 /// The newest time that a record names: all there is when the log was just purged.
 fn newest_record(state: &State) -> u64 {
-    let of_worker = |worker: &crate::domain::Worker| {
+    let of_worker = |worker: &crate::rules::Worker| {
         let checkpoints = worker.checkpoints.values();
         let checkpoints = checkpoints.map(|checkpoint| checkpoint.at_unix_ms);
         checkpoints

@@ -9,8 +9,9 @@ use prost::Message;
 use super::history::History;
 use crate::{
     codec::{CheckedBytes, CodecError},
-    domain::{Member, NodeId, Outcome, Rejected},
+    domain::{NodeId, Rejected},
     pb,
+    rules::{Member, Outcome},
     storage::wal,
 };
 

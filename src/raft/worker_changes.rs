@@ -5,8 +5,9 @@ use std::{collections::BTreeMap, sync::Arc};
 use tokio::sync::watch;
 
 use crate::{
-    domain::{State, StoreChange, WorkerId},
+    domain::WorkerId,
     env::sync::Mutex,
+    rules::{State, StoreChange},
 };
 
 /// The workers that are watched. Cheap to clone.

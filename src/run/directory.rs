@@ -22,12 +22,12 @@ use crate::{
     client::{
         ClientError, sync_tree_on,
         volume::{
-            LocalVolume,
             format::{self, Content, RUN_DIR, VOLUME_DIR},
             seal,
         },
     },
     env::fs::{self, File, FileSystem},
+    volume::LocalVolume,
 };
 
 /// A directory that this process has locked.

@@ -19,16 +19,14 @@ use tokio::sync::watch;
 
 use super::{directory::Directory, volume::now};
 use crate::{
-    client::{
-        ClientError, sync_each,
-        volume::{LocalVolume, VolumeCopy},
-    },
+    client::{ClientError, sync_each},
     env::{
         fs::{self, File, FileSystem},
         sync::Mutex,
         task,
         time::uptime,
     },
+    volume::{LocalVolume, VolumeCopy},
 };
 
 const PROBE_FILE: &str = "probe";

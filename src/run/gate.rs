@@ -13,14 +13,11 @@ use prometheus_client::metrics::histogram::Histogram;
 
 use super::{intake::Intake, usage::Usage};
 use crate::{
-    client::{
-        ClientError, MirrorHandle,
-        lease::Tenure,
-        volume::{Affiliation, VolumeJournal},
-    },
+    client::{ClientError, MirrorHandle, lease::Tenure},
     domain::Offset,
     env::time,
     planted::{self, Bug},
+    volume::{Affiliation, VolumeJournal},
 };
 
 /// The gate of one turn as the holder. Cheap to clone.

@@ -6,10 +6,11 @@ use tokio::runtime::Handle;
 
 use super::{Event, Status};
 use crate::{
-    client::{Client, ClientError, volume::VolumeCopy},
+    client::{Client, ClientError},
     domain::WorkerRef,
     env::time,
     pb,
+    volume::VolumeCopy,
 };
 
 /// How long the cluster is asked why a turn has ended.

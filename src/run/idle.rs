@@ -24,13 +24,11 @@ use crate::{
     client::{
         Client, ClientError,
         restore::RestoreOptions,
-        volume::{
-            VolumeCopy,
-            format::{Inode, ROOT, VOLUME_DIR},
-        },
+        volume::format::{Inode, ROOT, VOLUME_DIR},
     },
     domain::WorkerRef,
     env::{fs, time},
+    volume::VolumeCopy,
 };
 
 /// How many workers are started at the same time.

@@ -11,14 +11,11 @@ use std::{
 
 use super::{Host, lease::Held};
 use crate::{
-    client::{
-        Client,
-        lease::Tenure,
-        volume::{Prefetched, VolumeJournal},
-    },
+    client::{Client, lease::Tenure},
     domain::WorkerRef,
     env::{task::JoinSet, time},
     pb::{ChangeLeaseResponse, RepairStat},
+    volume::{Prefetched, VolumeJournal},
 };
 
 const REPORT_EVERY: Duration = Duration::from_secs(1);

@@ -9,9 +9,10 @@ use super::{
     status::Role,
 };
 use crate::{
-    client::{ClientError, lease::Claim, volume::VolumeCopy},
+    client::{ClientError, lease::Claim},
     env::{task::JoinSet, time},
     pb::{self, CopyPosition, change_lease::Action, report_copy::Report},
+    volume::VolumeCopy,
 };
 
 /// The pauses after an error, and after which a copy that does not follow is tried again.

@@ -6,8 +6,9 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use super::{import::Creation, seal::Seal};
 use crate::{
-    client::{ClientError, WorkerIdentity, history::sortable_time, volume::format::RUN_DIR},
+    client::{ClientError, WorkerIdentity, volume::format::RUN_DIR},
     env::{fs, time},
+    volume::history::sortable_time,
 };
 
 /// How the names of strays begin that are moved aside within the directory.

@@ -14,7 +14,7 @@ use tokio::process::Command;
 use super::{checks, deploy::Service, destination, helper, machine, site::Site, unit};
 use crate::{
     console::{Context, Failure, cannot},
-    domain::{WorkerRef, lease::host_of},
+    domain::{WorkerRef, runner::host_of},
     env::time::{self, Duration, Instant},
     pb,
     quote::argument,

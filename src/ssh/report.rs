@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    client::history::exact_time,
     console::{Column, Exit, Failure, or_dash, table},
+    volume::history::exact_time,
 };
 
 #[derive(Debug, Default)]

@@ -6,10 +6,8 @@ use dos_cluster::{
         evlog::Event,
         ops::{Op, Record},
     },
-    domain::{
-        Offset,
-        legacy::scan::{CheckpointIds, CheckpointIdsScan, EventLogScan, Finding, Scan},
-    },
+    domain::{Offset, legacy::CheckpointIds},
+    rules::legacy::scan::{CheckpointIdsScan, EventLogScan, Finding, Scan},
 };
 
 use crate::{event_log, input, memory, ops};

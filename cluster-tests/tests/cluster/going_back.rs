@@ -8,7 +8,7 @@ use std::{
 };
 
 use dos_cluster::{
-    domain::{Command, OpenWorker},
+    rules::{Command, OpenWorker},
     storage::{
         identity::{DataDir, OldData},
         state::{self, StateBatch},

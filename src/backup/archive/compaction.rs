@@ -11,10 +11,10 @@ use super::{
 };
 use crate::{
     backup::Error,
-    codec::ops::fold::{Bounds, Compactor, Progress, Unfoldable},
     console::Failure,
     domain::{Offset, OffsetRange, limits::PADDING_BYTES_MIN},
     env::task,
+    rules::fold::{Bounds, Compactor, Progress, Unfoldable},
 };
 
 /// The last records stay as they are, because surviving hosts compare their journals with them.

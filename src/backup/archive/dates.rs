@@ -4,7 +4,7 @@
 //! present, proves the first. Without that proof the second is assumed, because it never gives a later state than was asked for.
 
 use super::format::{Segment, UnixMs};
-use crate::{client::history::SKEW_MS_MAX, domain::Offset};
+use crate::{domain::Offset, volume::history::SKEW_MS_MAX};
 
 /// A date and the time of its upload agree if they differ by no more than this.
 const LAG_MS_MAX: u64 = 60_000;

@@ -11,8 +11,8 @@ use crate::{
         Unreadable,
         s3::{Folder, Object},
     },
-    client::history::SKEW_MS_MAX,
     domain::Offset,
+    volume::history::SKEW_MS_MAX,
 };
 
 pub(super) struct Index {

@@ -8,9 +8,9 @@ use super::{
 };
 use crate::{
     backup::{Error, Unreadable, s3::Folder},
-    client::history::{When, exact_time},
     domain::Offset,
     pb::{self, Dating},
+    volume::history::{When, exact_time},
 };
 
 pub(super) const THINNED: &str = "`backup prune` has thinned the states of that time";

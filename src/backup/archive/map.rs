@@ -168,9 +168,9 @@ mod tests {
     use proptest::{prelude::*, sample::Index};
 
     use super::*;
-    use crate::codec::ops::{
-        Op,
-        fold::tests::{any_op, encoded},
+    use crate::{
+        codec::ops::Op,
+        rules::fold::tests::{any_op, encoded},
     };
 
     proptest! {

@@ -24,14 +24,14 @@ use super::{
 use crate::{
     backup::{Error, Flaw, Unreadable, s3::Folder, scratch::Scratch},
     client::restore::{DryReplay, VolumeReplay},
-    codec::ops::fold,
     console::Progress,
-    domain::{
-        ClusterId, Epoch, NodeId, Offset, OffsetRange, WorkerRef,
-        history::{Marks, Revived, SECOND_MS},
-    },
+    domain::{ClusterId, Epoch, NodeId, Offset, OffsetRange, WorkerRef},
     env::task,
     node::backup::{NewImage, OldCluster},
+    rules::{
+        fold,
+        history::{Marks, Revived, SECOND_MS},
+    },
 };
 
 /// A state that can be restored, if its objects are whole.

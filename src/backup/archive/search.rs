@@ -14,10 +14,10 @@ use super::{
 };
 use crate::{
     backup::{Error, Unreadable},
-    client::history::{SKEW_MS_MAX, When, exact_time},
     console::Failure,
     domain::{ClusterId, JobName, Offset, WorkerRef},
     env::time,
+    volume::history::{SKEW_MS_MAX, When, exact_time},
 };
 
 /// The changes of one second share a mark, so two chains may date one state so differently.

@@ -13,9 +13,9 @@ use super::{
 };
 use crate::{
     backup::{Error, command},
-    client::history::exact_time,
     console::Failure,
     domain::{ClusterId, WorkerRef, token::EPOCHS_SKIPPED},
+    volume::history::exact_time,
 };
 
 /// The workers of one history.
@@ -37,7 +37,7 @@ pub(crate) struct NewestEra(u64);
 
 impl NewestEra {
     /// Notes the era in the states of a new cluster, which then [begins the next
-    /// one](crate::domain::FencePast). The states may be from an earlier cluster than the newest.
+    /// one](crate::rules::FencePast). The states may be from an earlier cluster than the newest.
     pub(crate) fn hand_to<'a>(
         self,
         volumes: impl Iterator<Item = &'a mut Found>,

@@ -15,9 +15,9 @@ use crate::{
         archive::{Archive, ArchivedJob, Cuts, Fallback, Found, FoundJob, Search, Survey},
         workers::{self, WorkerRow},
     },
-    client::history::{When, cut_warning, exact_time},
     console::{Column, Context, Failure, Progress, counted, fields, or_dash, table},
     domain::{ClusterId, WorkerRef},
+    volume::history::{When, cut_warning, exact_time},
 };
 
 pub(super) struct Commands<'a> {

@@ -13,11 +13,11 @@ use crate::{
         workers::WorkerRow,
     },
     cli::when::At,
-    client::history::{SKEW_MS_MAX, When, exact_time},
     console::Failure,
     domain::{ClusterId, RestorePoint},
     env::time,
     node::backup::OldCluster,
+    volume::history::{SKEW_MS_MAX, When, exact_time},
 };
 
 const NEWER_COPIES: &str = "note: hosts and workers that have later changes keep them to themselves, and refuse to go on \

@@ -11,13 +11,14 @@ use crate::{
         workers::{self, WorkerRow},
     },
     cli::{restore::utf8_rule, when::At},
-    client::{Client, history::When, restore::RestoreOptions},
+    client::{Client, restore::RestoreOptions},
     console::{
         Context, Failure,
         arguments::{self, PathRule},
     },
     domain::{JobName, RestorePoint, WorkerName, WorkerRef},
     env::time,
+    volume::history::When,
 };
 
 /// The worker to restore.

@@ -11,10 +11,10 @@ use crate::{
         s3::{ARCHIVE_ADVICE, Bucket, Catalog, Condition, Decision, Pruned},
         workers::WorkerRow,
     },
-    client::history::exact_time,
     console::{Column, Context, Exit, Failure, counted, fields, moment, or_dash, table},
     domain::{ClusterId, NodeId},
     node::backup::OldCluster,
+    volume::history::exact_time,
 };
 
 #[derive(Debug, Serialize)]

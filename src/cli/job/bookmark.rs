@@ -6,10 +6,11 @@ use serde::Serialize;
 use super::expiry;
 use crate::{
     cli::when,
-    client::history::exact_time,
     console::{Column, Context, Exit, Failure, arguments::checkpoint_name, fields, or_dash, table},
-    domain::{JobName, history::UNDO},
+    domain::JobName,
     pb,
+    rules::history::UNDO,
+    volume::history::exact_time,
 };
 
 /// Make a savepoint: name the state of a whole job, and keep it until the name is removed

@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     cli::confirm::confirm,
-    client::{Client, Floor, history::exact_time},
+    client::{Client, Floor},
     codec::wire::{checkpoint_id_from_pb, worker_from_pb},
     console::{Context, Failure, arguments::worker_name, counted},
     domain::{CheckpointId, JobName, Retention, WorkerRef},
     pb,
+    volume::history::exact_time,
 };
 
 /// The least that `--keep-bytes auto` allows.

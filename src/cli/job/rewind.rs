@@ -1,4 +1,4 @@
-//! `dos-cluster job rewind`. The cluster keeps [the programs stopped](crate::domain::job) until all
+//! `dos-cluster job rewind`. The cluster keeps [the programs stopped](crate::rules::job) until all
 //! workers are rewound, so this command may be interrupted and repeated.
 
 use std::time::Duration;
@@ -14,11 +14,7 @@ use crate::{
         when::{self, At},
         worker::Control,
     },
-    client::{
-        Client, Effect, Floor, RollbackOptions,
-        history::{Located, When},
-        jobs::find_savepoint,
-    },
+    client::{Client, Effect, Floor, RollbackOptions, jobs::find_savepoint},
     codec::wire::worker_from_pb,
     console::{
         Context, Exit, Failure, Progress,
@@ -30,6 +26,7 @@ use crate::{
     env::{rng, time},
     pb::{self, RewindStep},
     quote::quoted,
+    volume::history::{Located, When},
 };
 
 const BRING_BACK: &str =

@@ -8,7 +8,7 @@ use crate::{
         consent,
         when::{self, At},
     },
-    client::{Client, ClientError, RollbackOptions, history::When},
+    client::{Client, ClientError, RollbackOptions},
     codec::wire::checkpoint_id_from_pb,
     console::{
         Context, Exit, Failure, arguments::checkpoint_name, counted, exit::or_what_is_there,
@@ -17,6 +17,7 @@ use crate::{
     domain::{JobName, Rejected, RestorePoint, WorkerName, rejected::checkpoints_in_words},
     pb,
     quote::quoted,
+    volume::history::When,
 };
 
 /// Fence all workers of a job at one checkpoint; each host then restores its own worker

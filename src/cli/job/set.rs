@@ -13,8 +13,9 @@ use super::{
 use crate::{
     client::{Client, Floor},
     console::{Context, Exit, Failure, arguments, counted},
-    domain::{JobName, Rejected, Retention, job::space::UNLIMITED},
+    domain::{JobName, Rejected, Retention},
     pb,
+    rules::job::space::UNLIMITED,
 };
 
 /// Set a job's retention and its size limit

@@ -6,7 +6,7 @@ use prometheus_client::{
 };
 
 use super::super::metrics;
-use crate::client::mirror_dir::MirrorSnapshot;
+use crate::mirror::MirrorSnapshot;
 
 type Labels = Vec<(&'static str, String)>;
 
@@ -58,8 +58,8 @@ type Gauges = Family<Labels, Gauge>;
 mod tests {
     use super::*;
     use crate::{
-        client::mirror_dir::{FilePhase, FileStatus},
         domain::{JournalKind, Offset},
+        mirror::{FilePhase, FileStatus},
     };
 
     #[test]

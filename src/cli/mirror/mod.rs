@@ -10,10 +10,6 @@ use clap::Args;
 use super::metrics::MetricsListen;
 use crate::{
     cli::worker_name::Named,
-    client::mirror_dir::{
-        DirMirror, IN_USE_PATIENCE, MirrorError, MirrorOptions, MirrorSettings, NamePattern, Step,
-        preview,
-    },
     console::{
         Context, Exit, Failure, arguments,
         log::{self, LogFormatArgument},
@@ -22,6 +18,10 @@ use crate::{
     },
     domain::{JournalKind, WorkerRef},
     env::time,
+    mirror::{
+        DirMirror, IN_USE_PATIENCE, MirrorError, MirrorOptions, MirrorSettings, NamePattern, Step,
+        preview,
+    },
 };
 use report::Reporter;
 

@@ -8,17 +8,14 @@ use std::{
 use serde::Serialize;
 
 use crate::{
-    client::{
-        Effect,
-        mirror_dir::{
-            DirMirrorView, FilePhase, FileStatus, GoneFile, MirrorError, MirrorFault,
-            MirrorSnapshot,
-        },
-    },
+    client::Effect,
     codec::wire,
     console::{Context, Exit, Failure, Output, Progress, arguments, output},
     domain::{JournalName, WorkerRef},
     env::time::{self, Instant},
+    mirror::{
+        DirMirrorView, FilePhase, FileStatus, GoneFile, MirrorError, MirrorFault, MirrorSnapshot,
+    },
 };
 
 /// How often progress is drawn.

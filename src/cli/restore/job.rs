@@ -11,10 +11,11 @@ use crate::{
         job::rollback::{explain, warn_of_rollback},
         when::{At, saved_checkpoint},
     },
-    client::{Client, Floor, history::When, restore::JobRestoreOptions},
+    client::{Client, Floor, restore::JobRestoreOptions},
     codec::wire::worker_to_pb,
     console::{Context, Exit, Failure, arguments::worker_name},
     domain::{JobName, WorkerRef},
+    volume::history::When,
 };
 
 #[derive(Debug, Serialize)]

@@ -17,11 +17,9 @@ use crate::{
     cli::{consent, worker_name::Named},
     client::{
         Client,
-        history::exact_time,
-        mirror_dir,
         replay::Refusal,
         restore::{
-            Earlier, RefusalReason, RefusedPath, RestoreOptions, RestorePhase, RestoreProgress,
+            RefusalReason, RefusedPath, RestoreOptions, RestorePhase, RestoreProgress,
             RestoreReport, refusal,
         },
     },
@@ -36,7 +34,8 @@ use crate::{
     },
     domain::{Addresses, JournalKind, RestorePoint, WorkerName, WorkerRef},
     env::sync::Mutex,
-    pb,
+    mirror, pb,
+    volume::history::{Earlier, exact_time},
 };
 
 /// Restore a worker's files from the cluster into a directory
@@ -467,7 +466,7 @@ impl Refused {
 impl Summary {
     /// Also forgets as what the files were mirrored: they belong to the new incarnation now, so a mirror of them starts anew.
     fn of(worker: &WorkerRef, report: RestoreReport) -> Result<Self, Failure> {
-        mirror_dir::forget(&report.directory, worker)?;
+        mirror::forget(&report.directory, worker)?;
         let journals = report.journals.iter();
         let raw = journals.filter(|journal| journal.kind == JournalKind::Raw);
         let raw = raw.count() as u64; // each is a file by itself

@@ -6,10 +6,11 @@ use serde::Serialize;
 
 use crate::{
     cli::{job::expiry, when},
-    client::history::{When, exact_time},
     console::{Column, Context, Exit, Failure, fields, or_dash, table},
-    domain::{WorkerRef, history::UNDO},
+    domain::WorkerRef,
     pb,
+    rules::history::UNDO,
+    volume::history::{When, exact_time},
 };
 
 /// Take a named snapshot (bookmark) of a worker of `run`, which is kept until you remove it

@@ -6,9 +6,9 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::{
-    client::history::{NameChange, When},
     console::{Column, Context, Exit, Failure, Progress, arguments, moment, table},
     domain::WorkerRef,
+    volume::history::{NameChange, When},
 };
 
 /// Show when the files and directories of a worker of `run` were created, renamed and removed

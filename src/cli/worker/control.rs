@@ -10,11 +10,12 @@ use crate::{
         Context, Exit, Failure, Progress, arguments::positive_duration, fields, or_dash,
         output::whoami, signals::until_signal,
     },
-    domain::{ControlProgram, WorkerRef},
+    domain::WorkerRef,
     env::time::{self, Duration, Instant},
     health::program::ProgramState,
     pb,
     quote::argument,
+    rules::ControlProgram,
 };
 
 /// A holder of this release stops serving sooner, and a host that waits takes the lease sooner.
@@ -86,7 +87,7 @@ impl Control {
             by: whoami(&format!("dos-cluster worker {verb}")),
             at_unix_ms: 0,
         };
-        client.control_program(control, verb).await?;
+        client.control_program(worker, control.into(), verb).await?;
         let followed = async {
             if action == Action::Stop {
                 return self.await_stop(context, &client).await;

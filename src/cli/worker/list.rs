@@ -11,7 +11,7 @@ use crate::{
         output::aligned,
         table,
     },
-    domain::{JobName, lease::host_of},
+    domain::{JobName, runner::host_of},
     health::{
         program::{ProgramState, ports},
         words::{listed, span},

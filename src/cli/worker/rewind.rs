@@ -11,18 +11,17 @@ use crate::{
         confirm::confirm,
         when::{self, At},
     },
-    client::{
-        Client, ClientError, Effect, ErrorKind,
-        history::{Located, When, exact_time},
-    },
+    client::{Client, ClientError, Effect, ErrorKind},
     console::{
         Context, Exit, Failure, Progress, arguments::positive_duration, fields, output::whoami,
         signals::Signals,
     },
-    domain::{RestorePoint, WorkerRef, history::UNDO},
+    domain::{RestorePoint, WorkerRef},
     env::time::{self, Duration},
     pb,
     quote::quoted,
+    rules::history::UNDO,
+    volume::history::{Located, When, exact_time},
 };
 
 /// Roll a program's files back to an earlier time (point-in-time recovery); this can be undone

@@ -10,12 +10,12 @@ use super::{
 };
 use crate::{
     cli::job::how_long,
-    client::history::{When, exact_time},
     console::{Context, Exit, Failure, fields, moment, or_dash},
     domain::{ByteSize, Retention, WorkerRef},
     env::time,
     health::words::listed,
     pb::{self, TrimCause},
+    volume::history::{When, exact_time},
 };
 
 #[derive(Debug, Serialize)]

@@ -108,7 +108,7 @@ impl MakesRoom {
         Offset(self.0.load(Ordering::Relaxed))
     }
 
-    pub(super) fn extend(&self, until: Offset) {
+    pub(crate) fn extend(&self, until: Offset) {
         self.0.fetch_max(until.0, Ordering::Relaxed);
     }
 }
@@ -343,13 +343,11 @@ impl AppendWatch {
     }
 
     /// Whether the cluster takes no new data, as far as the stream knows.
-    #[cfg(feature = "cli")]
     pub(super) fn is_full(&self) -> bool {
         self.receiver.borrow().is_full
     }
 
     /// Whether a full cluster refuses the stream's next bytes at the moment.
-    #[cfg(feature = "cli")]
     pub(super) fn is_refused(&self) -> bool {
         self.receiver.borrow().is_refused
     }

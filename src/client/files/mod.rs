@@ -330,7 +330,7 @@ impl Files {
 ///
 /// # Errors
 /// The path that could not be synced.
-pub(super) fn sync_tree(root: &Path) -> Result<(), (PathBuf, io::Error)> {
+pub(crate) fn sync_tree(root: &Path) -> Result<(), (PathBuf, io::Error)> {
     let disk = FileSystem::of(root).map_err(|error| (root.to_path_buf(), error))?;
     sync_tree_on(&disk, root)
 }
@@ -455,7 +455,7 @@ fn look(path: &Path) -> Result<Option<fs::Metadata>, AccessError> {
 }
 
 /// Skips a hole of a sparse file at `at`; `None` if no data follows.
-pub(super) fn next_data(file: &File, at: u64) -> Option<u64> {
+pub(crate) fn next_data(file: &File, at: u64) -> Option<u64> {
     #[cfg(not(sim))]
     return match rustix::fs::seek(file, rustix::fs::SeekFrom::Data(at)) {
         Err(rustix::io::Errno::NXIO) => None,

@@ -21,26 +21,26 @@ use crate::{
     env::fs::{self, Locked},
 };
 
-pub(super) use provenance::{Provenance, cluster_id};
+pub(crate) use provenance::{Provenance, cluster_id};
 
 /// Name of the identity file in a worker's directory.
 pub const IDENTITY_FILE: &str = ".dos-worker";
 /// Its name while it is being written.
 const NEW_FILE: &str = ".dos-worker.new";
 /// Name of the file that is locked while a process uses the directory.
-pub(super) const LOCK_FILE: &str = ".dos-worker.lock";
+pub(crate) const LOCK_FILE: &str = ".dos-worker.lock";
 /// Longest identity file that is read, in bytes: enough for 1024 journals with names of 255 bytes.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 /// Name of the file that says where the journal in the directory begins, once its history was folded.
-pub(super) const FOLDED_FILE: &str = ".dos-worker.folded";
+pub(crate) const FOLDED_FILE: &str = ".dos-worker.folded";
 /// Its name while it is being written.
-pub(super) const NEW_FOLDED_FILE: &str = ".dos-worker.folded.new";
+pub(crate) const NEW_FOLDED_FILE: &str = ".dos-worker.folded.new";
 /// Name of the directory with all segments of the journals but their first.
 pub(super) const SEGMENTS_DIR: &str = ".dos-worker.segments";
 /// Name of the file that lists the worker's files while they are sent as a new beginning.
 pub(super) const SENDING_FILE: &str = ".dos-worker.sending";
 /// Name of the file that an operator creates to have the directory's files replace the cluster's.
-pub(super) const ADOPT_FILE: &str = ".dos-worker.adopt";
+pub(crate) const ADOPT_FILE: &str = ".dos-worker.adopt";
 /// What to do about an identity file that cannot be used.
 const UNUSABLE: &str = "restore the worker into a new directory";
 const FORMAT: &str = "1";
@@ -101,7 +101,7 @@ impl WorkerIdentity {
     }
 
     /// Replaces the identity and the provenance of a directory together.
-    pub(super) fn write_with(
+    pub(crate) fn write_with(
         &self,
         directory: &Path,
         provenance: &Provenance,
@@ -203,13 +203,13 @@ pub(super) fn text(directory: &Path) -> Result<Option<String>, ClientError> {
 
 /// Exclusive lock on the directory; the OS releases it if the process dies.
 #[derive(Debug)]
-pub(super) struct DirectoryLock {
+pub(crate) struct DirectoryLock {
     _file: Locked,
 }
 
 impl DirectoryLock {
     /// Locks a directory, or fails at once if another process has it.
-    pub(super) fn take(directory: &Path) -> Result<Self, ClientError> {
+    pub(crate) fn take(directory: &Path) -> Result<Self, ClientError> {
         let path = directory.join(LOCK_FILE);
         Self::on(fs::open_or_create(&path), &path, directory)
     }
@@ -264,14 +264,14 @@ pub(super) fn is_reserved<'a>(
 }
 
 /// Whether a name in the worker's directory is one of this module's files.
-pub(super) fn is_identity_name(name: &[u8]) -> bool {
+pub(crate) fn is_identity_name(name: &[u8]) -> bool {
     [IDENTITY_FILE, NEW_FILE, LOCK_FILE]
         .iter()
         .any(|taken| taken.as_bytes() == name)
 }
 
 /// Whether a name in the worker's directory is one of this library's files, and no journal's or worker's.
-pub(super) fn is_own_name(name: &[u8]) -> bool {
+pub(crate) fn is_own_name(name: &[u8]) -> bool {
     let others = [
         FOLDED_FILE,
         NEW_FOLDED_FILE,
@@ -291,7 +291,7 @@ pub(super) fn is_lock_name(name: &[u8]) -> bool {
 
 /// The id of the machine's current boot. Anything written without a sync under another boot id may be gone. `None` where the
 /// system does not tell.
-pub(super) fn this_boot() -> Option<String> {
+pub(crate) fn this_boot() -> Option<String> {
     let id = fs::read(Path::new("/proc/sys/kernel/random/boot_id")).ok()?;
     let id = String::from_utf8(id).ok()?;
     Some(id.trim().to_owned()).filter(|id| !id.is_empty() && !id.contains(char::is_whitespace))

@@ -20,21 +20,21 @@ use crate::{
 
 /// Where and when a directory was last known to be the worker's current one. Empty for a directory of an earlier release.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(in crate::client) struct Provenance {
+pub(crate) struct Provenance {
     /// The id of the cluster.
-    pub(in crate::client) cluster: Option<String>,
+    pub(crate) cluster: Option<String>,
     /// The last restore, open or fold, by this machine's clock. Of a volume: the last takeover, by a server's.
     pub(in crate::client) current_at_unix_ms: Option<u64>,
     /// The epoch and the checkpoint of the restore that made the directory, if it went back to a checkpoint.
     pub(in crate::client) rolled_back: Option<(Epoch, CheckpointId)>,
     /// Of a volume: the id of its journal, which is another one after a removal.
-    pub(in crate::client) journal: Option<u64>,
+    pub(crate) journal: Option<u64>,
     /// Of a volume: the epoch that this host has taken last.
-    pub(in crate::client) written: Option<Epoch>,
+    pub(crate) written: Option<Epoch>,
 }
 
 impl Provenance {
-    pub(in crate::client) fn read(directory: &Path) -> Result<Self, ClientError> {
+    pub(crate) fn read(directory: &Path) -> Result<Self, ClientError> {
         Ok(Self::parse(&identity::text(directory)?.unwrap_or_default()))
     }
 
@@ -47,7 +47,6 @@ impl Provenance {
     }
 
     /// Gives a directory the time of the backup that it came from, so that it does not pass for newer than a live cluster.
-    #[cfg(feature = "cli")]
     pub(in crate::client) fn backdate(directory: &Path, unix_ms: u64) -> Result<(), ClientError> {
         use {crate::env::fs, std::os::unix::fs::MetadataExt};
         let Some(identity) = identity::WorkerIdentity::read(directory)? else {
@@ -108,7 +107,7 @@ impl fmt::Display for Provenance {
 }
 
 /// The id of the cluster; `None` if no member answers.
-pub(in crate::client) async fn cluster_id(client: &Client) -> Option<String> {
+pub(crate) async fn cluster_id(client: &Client) -> Option<String> {
     let id = client.status().await.ok()?.cluster_id;
     if !id.is_empty() {
         return Some(id);

@@ -16,9 +16,7 @@ use crate::{
         replay::PathMap,
         retry::Backoff,
     },
-    domain::{
-        BeginFold, Epoch, JournalRef, Offset, history::FOLD_BYTES_MIN, journal::is_fold_copy,
-    },
+    domain::{Epoch, JournalRef, Offset, journal::is_fold_copy, limits::FOLD_BYTES_MIN},
     env::{
         sync::Mutex,
         task::{self, JoinHandle},
@@ -256,14 +254,14 @@ impl Folding {
         let before = self.folded;
         if at > self.await_folded().await? {
             self.checkpoints.all_from(at).await;
-            let begin = BeginFold {
-                journal: self.journal.clone(),
-                epoch: Some(self.epoch),
+            let begin = pb::BeginFold {
+                journal: Some(crate::codec::wire::journal_to_pb(&self.journal)),
+                epoch: Some(self.epoch.0),
                 cuts: None,
-                at,
+                at: at.0,
                 rewind: None,
             };
-            self.client.begin_fold(begin).await?;
+            self.client.begin_fold(&self.journal, begin).await?;
             self.await_folded().await?;
         }
         Ok(self.folded != before)

@@ -20,11 +20,11 @@
 mod file_records;
 mod fold;
 mod names;
-pub(super) mod new_beginning;
-pub(super) mod open;
+pub(crate) mod new_beginning;
+pub(crate) mod open;
 pub(super) mod scan;
 mod trim;
-pub(super) mod went_back;
+pub(crate) mod went_back;
 
 use std::{
     collections::BTreeMap,
@@ -72,7 +72,7 @@ pub struct JournaledDirOptions {
 
 /// Who changes the files of a [`JournaledDir`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Mode {
+pub(crate) enum Mode {
     /// A worker, through the directory's methods.
     Plain,
     /// `run`, through a [volume](super::volume). The servers decide when it is folded, its writer trims the local journal, and it can be
@@ -111,22 +111,21 @@ pub struct Receipt {
 pub struct JournaledDir {
     client: Client,
     identity: WorkerIdentity,
-    pub(super) directory: PathBuf,
+    pub(crate) directory: PathBuf,
     journal: JournalName,
     /// How far the worker's other journals were durable when this was opened.
     others: Mutex<BTreeMap<JournalName, Offset>>,
     names: Arc<Mutex<Names>>,
     scanner: Scanner,
     map: PathMap,
-    pub(super) local: Arc<Mutex<Local>>,
-    pub(super) mirror: JournalMirror,
-    pub(super) handle: MirrorHandle,
+    pub(crate) local: Arc<Mutex<Local>>,
+    pub(crate) mirror: JournalMirror,
+    pub(crate) handle: MirrorHandle,
     checkpoints: Checkpoints,
     folder: Compactor,
-    #[cfg(feature = "cli")]
-    pub(super) makes_room: super::append::MakesRoom,
+    pub(crate) makes_room: super::append::MakesRoom,
     /// Whether the previous process did not close the directory: files that this one never touches may then be unsynced.
-    pub(super) unclean: bool,
+    pub(crate) unclean: bool,
     lock: Arc<DirectoryLock>,
 }
 
@@ -397,7 +396,7 @@ impl JournaledDir {
         mirrored.and(closing.await)
     }
 
-    pub(super) fn local(&self) -> MutexGuard<'_, Local> {
+    pub(crate) fn local(&self) -> MutexGuard<'_, Local> {
         self.local.lock()
     }
 

@@ -37,13 +37,12 @@ use crate::{
 const TAKEOVERS_MAX: u64 = 1024;
 
 /// Whether a new beginning was interrupted, or the operator has asked for one.
-pub(in crate::client) fn is_due(directory: &Path) -> Result<bool, ClientError> {
+pub(crate) fn is_due(directory: &Path) -> Result<bool, ClientError> {
     Ok(has(directory, SENDING_FILE)? || has(directory, ADOPT_FILE)?)
 }
 
 /// How the new beginning that was interrupted signs its takeovers; `None` if there is none.
-#[cfg(feature = "cli")]
-pub(in crate::client) fn signature(
+pub(crate) fn signature(
     directory: &Path,
     journal: &JournalName,
 ) -> Result<Option<String>, ClientError> {

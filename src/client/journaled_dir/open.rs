@@ -22,15 +22,15 @@ use crate::{
         replay::PathMap,
     },
     domain::{
-        Epoch, JournalKind, JournalName, JournalRef, Offset, OpenWorker, Rejected, WorkerRef,
-        journal::is_fold_copy,
+        Epoch, JournalKind, JournalName, JournalRef, Offset, Rejected, WorkerRef,
+        journal::is_fold_copy, takeover::FIRST_OPEN,
     },
     env::{fs, sync::Mutex, task},
 };
 
 /// How much of the journal's end is compared with the cluster's when the directory is opened. Only this library writes the journal,
 /// record after record, so two copies that went on separately differ there.
-pub(in crate::client) const COMPARED_BYTES: u64 = 1 << 20;
+pub(crate) const COMPARED_BYTES: u64 = 1 << 20;
 /// How often the stream is opened while the tail still moves, as it does as long as bytes of a killed process arrive.
 const OPENS_MAX: u32 = 8;
 
@@ -38,7 +38,7 @@ const OPENS_MAX: u32 = 8;
 const START_BYTES: u64 = 1 << 20;
 
 /// See [`JournaledDir::open`].
-pub(in crate::client) async fn open(
+pub(crate) async fn open(
     client: &Client,
     worker: &WorkerRef,
     directory: &Path,
@@ -184,7 +184,6 @@ impl Opening<'_> {
             mirror,
             checkpoints,
             folder,
-            #[cfg(feature = "cli")]
             makes_room,
             unclean,
             lock: self.lock.clone(),
@@ -230,7 +229,7 @@ impl Opening<'_> {
                     current,
                     succession,
                     ..
-                }) if held > current || succession.by == OpenWorker::FIRST_OPEN => Ok(None),
+                }) if held > current || succession.by == FIRST_OPEN => Ok(None),
                 _ => Err(error),
             },
         }

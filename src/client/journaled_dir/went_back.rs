@@ -11,24 +11,24 @@ use crate::{
     },
     codec::wire,
     domain::{
-        CheckpointId, Epoch, JournalRef, Offset, OpenWorker, Rejected, WorkerRef,
+        CheckpointId, Epoch, JournalRef, Offset, Rejected, WorkerRef, takeover::FIRST_OPEN,
         token::EPOCHS_SKIPPED,
     },
 };
 
 /// The cause of [`Doubt::Abandoned`].
-pub(in crate::client) const ABANDONED: &str = "the cluster was restored to an earlier state on purpose, and this directory may have later changes";
+pub(crate) const ABANDONED: &str = "the cluster was restored to an earlier state on purpose, and this directory may have later changes";
 
 /// What a cluster knows of a worker.
 #[derive(Debug, Clone, Default)]
-pub(in crate::client) struct InCluster {
-    pub(in crate::client) cluster: String,
+pub(crate) struct InCluster {
+    pub(crate) cluster: String,
     /// The epoch of a new worker: above those of all removed ones, and far above after a recovery. 0 from an earlier release.
     first_epoch: u64,
     /// The operator has given up the changes of smaller epochs, by restoring the cluster to an earlier state.
     abandoned_below: Epoch,
     /// `None`: the worker is unknown.
-    pub(in crate::client) epoch: Option<Epoch>,
+    pub(crate) epoch: Option<Epoch>,
     /// The epoch that an open has put in place of `epoch` in a restored cluster, without a takeover.
     pub(super) reopened_as: Option<Epoch>,
     pub(super) bytes: u64,
@@ -36,11 +36,10 @@ pub(in crate::client) struct InCluster {
     /// Whether the worker was only registered, and has written nothing.
     is_blank: bool,
     /// Whether the last takeover was this directory's.
-    pub(in crate::client) is_ours: bool,
+    pub(crate) is_ours: bool,
     /// Whether it is a worker of `run`, and what its hosts have reported.
     is_of_run: bool,
-    #[cfg(feature = "cli")]
-    pub(in crate::client) copies: crate::pb::Copies,
+    pub(crate) copies: crate::pb::Copies,
     /// The newest checkpoint, or takeover by somebody else.
     active_at_unix_ms: u64,
 }
@@ -68,7 +67,7 @@ impl There {
 
 /// Why a directory is not taken for the worker's current one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::client) enum Doubt {
+pub(crate) enum Doubt {
     Abandoned,
     OtherCluster,
     Removed,
@@ -78,7 +77,7 @@ pub(in crate::client) enum Doubt {
 
 impl InCluster {
     /// Asks the cluster. `by` is how the directory signs its takeovers.
-    pub(in crate::client) async fn ask(
+    pub(crate) async fn ask(
         client: &Client,
         worker: &WorkerRef,
         by: &str,
@@ -112,7 +111,6 @@ impl InCluster {
         };
         let takeover = stat.succession.unwrap_or_default();
         found.is_of_run = stat.lease.is_some();
-        #[cfg(feature = "cli")]
         {
             found.copies = stat
                 .lease
@@ -122,7 +120,7 @@ impl InCluster {
         found.epoch = Some(Epoch(stat.lost_epoch.unwrap_or(stat.epoch)));
         found.reopened_as = stat.lost_epoch.map(|_| Epoch(stat.epoch));
         found.bytes = stat.bytes;
-        found.is_blank = takeover.by == OpenWorker::FIRST_OPEN && stat.bytes == 0;
+        found.is_blank = takeover.by == FIRST_OPEN && stat.bytes == 0;
         found.is_ours = takeover.by == by;
         if !found.is_ours && !found.is_blank {
             found.active_at_unix_ms = takeover.at_unix_ms;
@@ -184,17 +182,17 @@ impl InCluster {
     }
 
     /// Whether the cluster was restored or recovered, and the worker has not gone on since.
-    pub(in crate::client) fn is_restored(&self) -> bool {
+    pub(crate) fn is_restored(&self) -> bool {
         let era = Epoch(self.first_epoch).era();
         era > 0 && (self.is_blank || self.epoch.is_none_or(|epoch| epoch.era() < era))
     }
 
     /// Whether the operator has given up what a directory with this epoch has beyond the cluster.
-    pub(in crate::client) fn has_abandoned(&self, held: Epoch) -> bool {
+    pub(crate) fn has_abandoned(&self, held: Epoch) -> bool {
         held < self.abandoned_below
     }
 
-    pub(in crate::client) fn doubt(&self, held: Epoch, provenance: &Provenance) -> Option<Doubt> {
+    pub(crate) fn doubt(&self, held: Epoch, provenance: &Provenance) -> Option<Doubt> {
         if self.has_abandoned(held) {
             return Some(Doubt::Abandoned);
         }

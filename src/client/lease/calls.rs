@@ -12,7 +12,7 @@ use crate::{
         retry::Backoff,
     },
     codec::wire::worker_to_pb,
-    domain::{ChangeLease, ControlProgram, Rejected, WorkerRef, lease::Runner},
+    domain::{Epoch, Rejected, WorkerRef},
     env::{rng, time},
     pb::{self, change_lease::Action, workers_client::WorkersClient},
 };
@@ -37,24 +37,18 @@ impl Client {
         by: &str,
     ) -> Result<bool, ClientError> {
         // If the release is lost, a lease without a duration delays nobody.
-        let runner = Runner {
+        let runner = pb::Runner {
             id: rng::u64(),
             host: by.to_owned(),
-            ..Runner::default()
-        };
-        let change = |action| ChangeLease {
-            worker: worker.clone(),
-            runner: runner.clone(),
-            action,
-            epoch: None,
+            ..pb::Runner::default()
         };
         let within = self.options().timeout;
         let holds = self
-            .change_lease(change(Action::Acquire(revision)), within)
+            .change_lease(worker, &runner, (Action::Acquire(revision), None), within)
             .await?
             .holds;
         if holds {
-            self.change_lease(change(Action::Release(true)), within)
+            self.change_lease(worker, &runner, (Action::Release(true), None), within)
                 .await?;
         }
         Ok(holds)
@@ -63,11 +57,18 @@ impl Client {
     /// Changes a lease.
     pub(crate) async fn change_lease(
         &self,
-        change: ChangeLease,
+        worker: &WorkerRef,
+        runner: &pb::Runner,
+        (action, epoch): (Action, Option<Epoch>),
         within: Duration,
     ) -> Result<pb::ChangeLeaseResponse, ClientError> {
-        let what = format!("change the lease of worker {}", change.worker);
-        let change = &pb::ChangeLease::from(change);
+        let what = format!("change the lease of worker {worker}");
+        let change = &pb::ChangeLease {
+            worker: Some(worker_to_pb(worker)),
+            runner: Some(runner.clone()),
+            action: Some(action),
+            epoch: epoch.map(|it| it.0),
+        };
         let call =
             |plan| async move { unary!(self, plan, WorkersClient.change_lease(change.clone())) };
         Ok(self
@@ -105,15 +106,14 @@ impl Client {
     /// Stops, starts or restarts a program. This is not hedged, because a late copy would undo the operator's next step.
     pub(crate) async fn control_program(
         &self,
-        control: ControlProgram,
+        worker: &WorkerRef,
+        request: pb::ControlProgram,
         verb: &str,
     ) -> Result<(), ClientError> {
-        let plan = self.plan(format!("{verb} worker {}", control.worker), true);
-        let request = pb::ControlProgram::from(control);
+        let plan = self.plan(format!("{verb} worker {worker}"), true);
         unary!(self, plan, WorkersClient.control_program(request)).map(drop)
     }
 
-    #[cfg(feature = "cli")]
     pub(crate) async fn report_usage(
         &self,
         worker: &WorkerRef,
@@ -127,7 +127,6 @@ impl Client {
         unary!(self, plan, WorkersClient.report_usage(request)).map(drop)
     }
 
-    #[cfg(feature = "cli")]
     pub(crate) async fn report_repair(
         &self,
         worker: &WorkerRef,
@@ -142,7 +141,6 @@ impl Client {
     }
 
     /// Notes a runner's deploy, or else the current one. Fails while a server has an earlier release.
-    #[cfg(feature = "cli")]
     pub(crate) async fn note_deploy(
         &self,
         worker: &WorkerRef,

@@ -1,15 +1,10 @@
-//! The client's half of a worker's [lease](crate::domain::lease).
+//! The client's half of a worker's [lease](crate::rules::lease).
 //!
 //! ```text
 //! calls       the calls about a lease           watch     follows a lease, and the journal's end
 //! renewal     keeps a lease that is held        silence   measures how long a holder has been silent
 //! simulated   a host of `run` without files, for the simulation
 //! ```
-
-#![cfg_attr(
-    not(feature = "cli"),
-    allow(unused, reason = "only `run` holds a lease")
-)]
 
 mod calls;
 mod renewal;

@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 use crate::{
     client::{Client, ClientError, ErrorKind},
-    domain::{ChangeLease, Epoch, WorkerRef, lease::Runner},
+    domain::{Epoch, WorkerRef, runner::marked_id},
     env::{
         rng,
         time::{self, Instant, uptime},
@@ -53,7 +53,7 @@ impl Pace {
 pub(crate) struct Claim {
     pub(crate) client: Client,
     pub(crate) worker: WorkerRef,
-    pub(crate) runner: Runner,
+    pub(crate) runner: pb::Runner,
     /// As `--lease`.
     pub(crate) lease: Option<Duration>,
     /// How long `--kill-command` may take. Other hosts are told of a lease that is longer by this.
@@ -175,12 +175,12 @@ impl Claim {
         lease: Option<Duration>,
         grace: Duration,
     ) -> Self {
-        let runner = Runner {
-            id: Runner::marked_id(rng::u64()),
+        let runner = pb::Runner {
+            id: marked_id(rng::u64()),
             lease_ms: time::millis(Pace::default().lease(lease) + grace),
             sends_consent: true,
             halts: Some(true),
-            ..Runner::default()
+            ..pb::Runner::default()
         };
         Self {
             client: client.clone(),
@@ -191,22 +191,18 @@ impl Claim {
         }
     }
 
-    fn change(&self, action: Action, epoch: Option<Epoch>) -> ChangeLease {
-        ChangeLease {
-            worker: self.worker.clone(),
-            runner: self.runner.clone(),
-            action,
-            epoch,
-        }
-    }
-
     pub(crate) async fn send(
         &self,
         action: Action,
         epoch: Option<Epoch>,
     ) -> Result<pb::ChangeLeaseResponse, ClientError> {
         self.client
-            .change_lease(self.change(action, epoch), self.client.options().timeout)
+            .change_lease(
+                &self.worker,
+                &self.runner,
+                (action, epoch),
+                self.client.options().timeout,
+            )
             .await
     }
 
@@ -292,8 +288,16 @@ impl Claim {
             (time::millis(told.saturating_sub(sent)), time::millis(told));
         let within =
             (lease * (1 << failures.min(8))).min(self.client.options().timeout.max(3 * lease));
-        let (client, change) = (self.client.clone(), self.change(Action::Renew(true), epoch));
-        async move { (sent, until, client.change_lease(change, within).await) }
+        let (client, worker, runner) = (
+            self.client.clone(),
+            self.worker.clone(),
+            self.runner.clone(),
+        );
+        async move {
+            let renewed =
+                client.change_lease(&worker, &runner, (Action::Renew(true), epoch), within);
+            (sent, until, renewed.await)
+        }
     }
 }
 

@@ -24,11 +24,11 @@ const LEFT_BYTES: u64 = 64 << 10;
 /// The files that a journal has made, as its records name them, each with the length that it has at least. Some may be gone, but none
 /// is missing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(in crate::client) struct MadeFiles(HashMap<Box<[u8]>, u64>);
+pub(crate) struct MadeFiles(HashMap<Box<[u8]>, u64>);
 
 impl MadeFiles {
     /// Follows an operation. Returns the length that the file has at least, whether or not the operation was applied.
-    pub(in crate::client) fn note(&mut self, op: &Op) -> u64 {
+    pub(crate) fn note(&mut self, op: &Op) -> u64 {
         let path = &op.path()[..];
         let known = self.0.get_mut(path);
         let before = known.as_deref().copied().unwrap_or(0);
@@ -48,24 +48,23 @@ impl MadeFiles {
         before.min(length)
     }
 
-    pub(in crate::client) fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         self.0.len() as u64
     }
 
-    pub(in crate::client) fn any(&self, is_wanted: impl Fn(&[u8]) -> bool) -> bool {
+    pub(crate) fn any(&self, is_wanted: impl Fn(&[u8]) -> bool) -> bool {
         self.0.keys().any(|path| is_wanted(path))
     }
 
-    #[cfg(feature = "cli")]
-    pub(in crate::client) fn least_length(&self, path: &[u8]) -> Option<u64> {
+    pub(crate) fn least_length(&self, path: &[u8]) -> Option<u64> {
         self.0.get(path).copied()
     }
 
-    pub(in crate::client) fn retain(&mut self, mut keep: impl FnMut(&[u8]) -> bool) {
+    pub(crate) fn retain(&mut self, mut keep: impl FnMut(&[u8]) -> bool) {
         self.0.retain(|path, _| keep(path));
     }
 
-    pub(in crate::client) fn extend(&mut self, more: Self) {
+    pub(crate) fn extend(&mut self, more: Self) {
         self.0.extend(more.0);
     }
 
@@ -83,8 +82,7 @@ impl MadeFiles {
         paths
     }
 
-    #[cfg(feature = "cli")]
-    pub(in crate::client) fn lengths(&self) -> Vec<(Box<[u8]>, u64)> {
+    pub(crate) fn lengths(&self) -> Vec<(Box<[u8]>, u64)> {
         self.0
             .iter()
             .map(|(path, length)| (path.clone(), *length))
@@ -92,7 +90,7 @@ impl MadeFiles {
     }
 
     /// The file of a [`Beginning`]: one record with the journal's name and where it begins, and one for each of these files.
-    pub(in crate::client) fn encode(
+    pub(crate) fn encode(
         &self,
         journal: &JournalName,
         at: Offset,
@@ -116,23 +114,19 @@ impl MadeFiles {
 
 /// Where the records of a local journal begin, and what those before have made.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(in crate::client) struct Beginning {
-    pub(in crate::client) at: Offset,
-    pub(in crate::client) made: MadeFiles,
+pub(crate) struct Beginning {
+    pub(crate) at: Offset,
+    pub(crate) made: MadeFiles,
 }
 
 impl Beginning {
     /// Reads where the journal in a directory begins: at 0, unless it was folded here.
-    pub(in crate::client) fn read(
-        directory: &Path,
-        journal: &JournalName,
-    ) -> Result<Self, ClientError> {
+    pub(crate) fn read(directory: &Path, journal: &JournalName) -> Result<Self, ClientError> {
         Self::read_from(FOLDED_FILE, directory, journal).map(Option::unwrap_or_default)
     }
 
     /// Reads only where it begins. A damaged file gives 0, and [`Beginning::read`] reports it.
-    #[cfg(feature = "cli")]
-    pub(in crate::client) fn read_offset(
+    pub(crate) fn read_offset(
         directory: &Path,
         journal: &JournalName,
     ) -> Result<Offset, ClientError> {
@@ -206,11 +200,7 @@ impl Beginning {
     }
 
     /// Writes it, durably.
-    pub(in crate::client) fn write(
-        &self,
-        directory: &Path,
-        journal: &JournalName,
-    ) -> Result<(), ClientError> {
+    pub(crate) fn write(&self, directory: &Path, journal: &JournalName) -> Result<(), ClientError> {
         self.write_as(FOLDED_FILE, directory, journal)
     }
 
@@ -225,7 +215,7 @@ impl Beginning {
     }
 
     /// The same with what [`MadeFiles::encode`] has made.
-    pub(in crate::client) fn write_encoded(
+    pub(crate) fn write_encoded(
         file: &str,
         directory: &Path,
         encoded: &[u8],
@@ -239,8 +229,7 @@ impl Beginning {
 
     /// Moves the beginning of a directory's journal to `at`, durably. The records before that have
     /// `resized` these files. They are appended to the list, unless that would exceed `bytes_max`.
-    #[cfg(feature = "cli")]
-    pub(in crate::client) fn advance(
+    pub(crate) fn advance(
         directory: &Path,
         journal: &JournalName,
         at: Offset,
@@ -277,7 +266,6 @@ impl Beginning {
     }
 
     /// The records that bring a list up to date, when they are appended to it.
-    #[cfg(feature = "cli")]
     pub(in crate::client) fn encode_resized(
         resized: impl IntoIterator<Item = Op>,
     ) -> io::Result<BytesMut> {
@@ -290,7 +278,7 @@ impl Beginning {
     }
 
     /// Writes it into a new directory, which is synced later, with all that is in it.
-    pub(in crate::client) fn write_unsynced(
+    pub(crate) fn write_unsynced(
         &self,
         directory: &Path,
         journal: &JournalName,
@@ -302,7 +290,7 @@ impl Beginning {
     }
 
     /// Frees the space of what is before it.
-    pub(in crate::client) fn release(&self, journal: &Segments) -> Result<(), ClientError> {
+    pub(crate) fn release(&self, journal: &Segments) -> Result<(), ClientError> {
         let released = journal.release(Offset(self.at.0.saturating_sub(LEFT_BYTES)));
         let padded = released.and_then(|()| journal.pad(self.at));
         padded.map_err(|error| {
@@ -315,11 +303,7 @@ impl Beginning {
     }
 
     /// Creates a journal that begins and ends here.
-    pub(in crate::client) fn create(
-        &self,
-        directory: &Path,
-        name: &JournalName,
-    ) -> io::Result<Segments> {
+    pub(crate) fn create(&self, directory: &Path, name: &JournalName) -> io::Result<Segments> {
         let journal = Segments::open(directory, name)?;
         journal.set_end(self.at)?;
         journal.pad(self.at)?;

@@ -16,15 +16,15 @@ use crate::{
 
 /// The local journal and files; locked during each change.
 #[derive(Debug)]
-pub(in crate::client) struct Local {
-    pub(in crate::client) journal: LocalJournal,
-    pub(in crate::client) files: Replayer,
+pub(crate) struct Local {
+    pub(crate) journal: LocalJournal,
+    pub(crate) files: Replayer,
     /// The files that the journal has made.
-    pub(in crate::client) made: MadeFiles,
+    pub(crate) made: MadeFiles,
     /// In a scanned directory, this is always [`SCANNED_TAG`].
-    pub(in crate::client) next_tag: u64,
+    pub(crate) next_tag: u64,
     /// Set when a change failed half way, so that journal and files differ.
-    pub(in crate::client) broken: Option<ClientError>,
+    pub(crate) broken: Option<ClientError>,
 }
 
 impl Local {
@@ -45,7 +45,7 @@ impl Local {
     }
 
     /// Appends a change that the files have already. Returns the journal's new length.
-    pub(in crate::client) fn append_applied(&mut self, op: Op) -> Result<Offset, ClientError> {
+    pub(crate) fn append_applied(&mut self, op: Op) -> Result<Offset, ClientError> {
         if let Some(broken) = &self.broken {
             return Err(broken.clone());
         }
@@ -60,8 +60,7 @@ impl Local {
     }
 
     /// Takes what spares the next opening its work for each file.
-    #[cfg(feature = "cli")]
-    pub(in crate::client) fn take_end(&mut self) -> Beginning {
+    pub(crate) fn take_end(&mut self) -> Beginning {
         Beginning {
             at: self.journal.length(),
             made: std::mem::take(&mut self.made),
@@ -71,7 +70,7 @@ impl Local {
 
 /// Makes the local journal and the files agree. The cluster has the journal up to `tail`. Removes records that were not carried
 /// out, and carries out those that may not have been.
-pub(in crate::client) fn settle(
+pub(crate) fn settle(
     directory: &Path,
     mut journal: LocalJournal,
     scan: Scan,
@@ -113,7 +112,7 @@ pub(in crate::client) fn settle(
 }
 
 /// Opens the local journal; also returns where it begins, and what is in it.
-pub(in crate::client) async fn open_local(
+pub(crate) async fn open_local(
     directory: &Path,
     journal: &JournalName,
 ) -> Result<(Offset, LocalJournal, Scan), ClientError> {
@@ -121,7 +120,7 @@ pub(in crate::client) async fn open_local(
 }
 
 /// The same, but reads nothing before a beginning that is `known`.
-pub(in crate::client) async fn open_local_from(
+pub(crate) async fn open_local_from(
     directory: &Path,
     journal: &JournalName,
     known: Option<Beginning>,
@@ -137,7 +136,7 @@ pub(in crate::client) async fn open_local_from(
 }
 
 /// Converts an error of applying a change to a client error.
-pub(in crate::client) fn replay_error(directory: &Path, error: ReplayError) -> ClientError {
+pub(crate) fn replay_error(directory: &Path, error: ReplayError) -> ClientError {
     match error {
         ReplayError::Io { action, source, .. } => ClientError::local(action, directory, source),
         ReplayError::Sync { path, source } => ClientError::local("sync", path, source),

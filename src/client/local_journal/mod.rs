@@ -15,9 +15,9 @@ use crate::{
     env::fs::{self, File},
 };
 
-pub(super) use beginning::{Beginning, MadeFiles};
-pub(super) use files::{Local, open_local, open_local_from, replay_error, settle};
-pub(super) use segments::{SEGMENT_BYTES, Segments};
+pub(crate) use beginning::{Beginning, MadeFiles};
+pub(crate) use files::{Local, open_local, open_local_from, replay_error, settle};
+pub(crate) use segments::{SEGMENT_BYTES, Segments};
 
 /// What to do with a directory that cannot be used. Never a restore over it: it may hold changes that the cluster has lost.
 pub(super) const RESTORE: &str =
@@ -49,17 +49,17 @@ impl<T: ReadAt> ReadAt for Arc<T> {
 
 /// The content of a journal file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Scan {
+pub(crate) struct Scan {
     /// From here on the bytes are those that the worker appended. Before it they are gone, or are what a fold put in their place.
-    pub(super) own_from: Offset,
+    pub(crate) own_from: Offset,
     /// End of the last whole record.
-    pub(super) whole: Offset,
+    pub(crate) whole: Offset,
     /// The length of the file.
-    pub(super) length: Offset,
+    pub(crate) length: Offset,
     /// The last whole record, and its offset; `None` if there is none, or its op is unknown.
-    pub(super) last: Option<(u64, OpRecord)>,
+    pub(crate) last: Option<(u64, OpRecord)>,
     /// The files that its records have made.
-    pub(super) made: MadeFiles,
+    pub(crate) made: MadeFiles,
     /// The length that the file of the last record has at least: that record may not have been applied.
     pub(super) last_length: u64,
 }
@@ -81,7 +81,7 @@ pub(super) fn read_records(
 
 /// The same for a part of a file, which begins with a record. Of padding only the beginnings are read: the file may be far longer than
 /// what is in it. Also returns where the last padding ends, or else where the part begins.
-pub(super) fn read_records_in(
+pub(crate) fn read_records_in(
     file: &impl ReadAt,
     range: OffsetRange,
     mut each: impl FnMut(Record) -> Result<(), ClientError>,
@@ -122,14 +122,14 @@ pub(super) fn read_records_in(
 
 /// Why the records of a file could not be read.
 #[derive(Debug)]
-pub(super) enum RecordsError {
+pub(crate) enum RecordsError {
     Read(io::Error),
     Malformed(ops::OpError),
 }
 
 /// The worker's own copy of a journal, open for writing at its end.
 #[derive(Debug)]
-pub(super) struct LocalJournal {
+pub(crate) struct LocalJournal {
     file: Arc<Segments>,
     length: Offset,
     buffer: BytesMut,
@@ -137,7 +137,7 @@ pub(super) struct LocalJournal {
 
 impl LocalJournal {
     /// Opens the file, and creates it if it does not exist; also returns its content from `begin` on.
-    pub(super) fn open(
+    pub(crate) fn open(
         directory: &Path,
         name: &JournalName,
         begin: Beginning,
@@ -199,17 +199,17 @@ impl LocalJournal {
     }
 
     /// The file, for reading.
-    pub(super) fn file(&self) -> Arc<Segments> {
+    pub(crate) fn file(&self) -> Arc<Segments> {
         self.file.clone()
     }
 
     /// The end of the file, where the next record goes.
-    pub(super) fn length(&self) -> Offset {
+    pub(crate) fn length(&self) -> Offset {
         self.length
     }
 
     /// Removes the last record, because it is torn or was refused.
-    pub(super) fn cut(&mut self, at: Offset) -> Result<(), ClientError> {
+    pub(crate) fn cut(&mut self, at: Offset) -> Result<(), ClientError> {
         let cut = self.file.set_end(at);
         cut.map_err(|e| ClientError::local("cut", self.file.path(), e))?;
         self.length = at;
@@ -217,7 +217,7 @@ impl LocalJournal {
     }
 
     /// Appends a record; returns its offset. After an error, the end of the file is undefined: append nothing more.
-    pub(super) fn append(&mut self, record: &OpRecord) -> Result<Offset, ClientError> {
+    pub(crate) fn append(&mut self, record: &OpRecord) -> Result<Offset, ClientError> {
         self.buffer.clear();
         ops::encode(record, &mut self.buffer).map_err(|fault| ClientError::BadRequest {
             what: format!("write a record to {}", self.file.path().display()),
@@ -238,7 +238,7 @@ impl LocalJournal {
 }
 
 /// Reads `bytes` of a file from `at` on.
-pub(super) fn read_block(file: &impl ReadAt, at: Offset, bytes: usize) -> io::Result<Bytes> {
+pub(crate) fn read_block(file: &impl ReadAt, at: Offset, bytes: usize) -> io::Result<Bytes> {
     let mut block = BytesMut::zeroed(bytes);
     file.fill(&mut block, at.0)?;
     Ok(block.freeze())

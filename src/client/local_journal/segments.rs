@@ -27,11 +27,11 @@ use crate::{
 };
 
 /// The length of a full segment. Stored directories depend on it.
-pub(in crate::client) const SEGMENT_BYTES: u64 = 64 << 20;
+pub(crate) const SEGMENT_BYTES: u64 = 64 << 20;
 
 /// The files of one journal. Keeps at most one of them open.
 #[derive(Debug)]
-pub(in crate::client) struct Segments {
+pub(crate) struct Segments {
     first: PathBuf,
     /// The directory of all segments but the first.
     later: PathBuf,
@@ -48,7 +48,7 @@ struct State {
 
 impl Segments {
     /// Opens a journal in `directory`; creates an empty one if there is none.
-    pub(in crate::client) fn open(directory: &Path, name: &JournalName) -> io::Result<Self> {
+    pub(crate) fn open(directory: &Path, name: &JournalName) -> io::Result<Self> {
         let first = directory.join(name.as_str());
         let file = fs::open_or_create_private(&first)?;
         let state = State {
@@ -75,7 +75,7 @@ impl Segments {
     }
 
     /// Removes a journal from `directory`, if it is there.
-    pub(in crate::client) fn remove(directory: &Path, name: &JournalName) -> io::Result<()> {
+    pub(crate) fn remove(directory: &Path, name: &JournalName) -> io::Result<()> {
         let (first, later) = (directory.join(name.as_str()), later_dir(directory, name));
         if fs::exists(&later)? {
             fs::remove_dir_all(&later)?;
@@ -101,16 +101,16 @@ impl Segments {
     }
 
     /// The path of the first file, which names the journal in errors.
-    pub(in crate::client) fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.first
     }
 
     /// The offset after the last byte.
-    pub(in crate::client) fn length(&self) -> io::Result<Offset> {
+    pub(crate) fn length(&self) -> io::Result<Offset> {
         length(&self.first, &self.later)
     }
 
-    pub(in crate::client) fn write_all_at(&self, mut bytes: &[u8], at: Offset) -> io::Result<()> {
+    pub(crate) fn write_all_at(&self, mut bytes: &[u8], at: Offset) -> io::Result<()> {
         let mut at = at.0;
         while !bytes.is_empty() {
             let (base, end) = self.segment_of(at);
@@ -139,7 +139,7 @@ impl Segments {
     }
 
     /// Extends the journal by a range of zeros, which take no space.
-    pub(in crate::client) fn extend(&self, range: OffsetRange) -> io::Result<()> {
+    pub(crate) fn extend(&self, range: OffsetRange) -> io::Result<()> {
         let mut at = range.from.0;
         while at < range.to.0 {
             let (base, end) = self.segment_of(at);
@@ -150,7 +150,7 @@ impl Segments {
     }
 
     /// Frees the space of the bytes before `to`, which must be before the journal's end.
-    pub(in crate::client) fn release(&self, to: Offset) -> io::Result<()> {
+    pub(crate) fn release(&self, to: Offset) -> io::Result<()> {
         let (base, _) = self.segment_of(to.0);
         if base > 0 {
             self.file(0, false)?.set_len(0)?;
@@ -177,7 +177,7 @@ impl Segments {
     }
 
     /// Makes the journal durable, once the worker's directory is synced, too.
-    pub(in crate::client) fn sync(&self) -> io::Result<()> {
+    pub(crate) fn sync(&self) -> io::Result<()> {
         let later = bases(&self.later)?;
         for base in [0].iter().chain(&later) {
             self.file(*base, false)?.sync_all()?;

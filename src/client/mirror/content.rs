@@ -17,13 +17,13 @@ const LAST_BYTES: usize = 4096;
 
 /// The bytes of a file up to `end`, by their CRC-32C.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) struct Checksum {
-    pub(super) end: Offset,
-    pub(super) crc32c: u32,
+pub(crate) struct Checksum {
+    pub(crate) end: Offset,
+    pub(crate) crc32c: u32,
 }
 
 impl Checksum {
-    pub(super) fn add(&mut self, bytes: &[u8]) {
+    pub(crate) fn add(&mut self, bytes: &[u8]) {
         self.end = Offset(self.end.0.saturating_add(bytes.len() as u64));
         self.crc32c = crc32c::crc32c_append(self.crc32c, bytes);
     }
@@ -31,10 +31,10 @@ impl Checksum {
 
 /// What was sent of a file.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Sent {
-    pub(super) checksum: Checksum,
+pub(crate) struct Sent {
+    pub(crate) checksum: Checksum,
     /// The last of the bytes.
-    pub(super) last: Vec<u8>,
+    pub(crate) last: Vec<u8>,
 }
 
 impl Sent {
@@ -47,7 +47,7 @@ impl Sent {
         }
     }
 
-    pub(super) fn add(&mut self, bytes: &[u8]) {
+    pub(crate) fn add(&mut self, bytes: &[u8]) {
         self.checksum.add(bytes);
         let kept = bytes.len().saturating_sub(LAST_BYTES);
         self.last.extend_from_slice(&bytes[kept..]);
@@ -60,7 +60,7 @@ impl Sent {
 ///
 /// # Errors
 /// As any call.
-pub(in crate::client) async fn stat(
+pub(crate) async fn stat(
     client: &Client,
     journal: &JournalRef,
 ) -> Result<pb::StatResponse, ClientError> {
@@ -76,11 +76,11 @@ pub(in crate::client) async fn stat(
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::client) struct Difference {
     /// The first byte that differs.
-    pub(in crate::client) at: Offset,
+    pub(crate) at: Offset,
     /// CRC-32C of the file's bytes around it.
-    pub(in crate::client) here: u32,
+    pub(crate) here: u32,
     /// CRC-32C of the journal's bytes around it.
-    pub(in crate::client) there: u32,
+    pub(crate) there: u32,
 }
 
 /// Compares the file with what `journal` reads, byte for byte, up to the first difference. `same` gets the bytes that are equal, in
@@ -88,7 +88,7 @@ pub(in crate::client) struct Difference {
 ///
 /// # Errors
 /// `Local` when the file cannot be read, or is shorter; or as the reads of the journal.
-pub(in crate::client) async fn compare(
+pub(crate) async fn compare(
     mut journal: JournalReader,
     file: &Arc<impl ReadAt>,
     path: &Path,

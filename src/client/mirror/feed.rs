@@ -5,7 +5,6 @@ use std::{io, path::PathBuf, sync::Arc};
 use bytes::Bytes;
 
 use super::content::Sent;
-#[cfg(feature = "cli")]
 use crate::client::AppendWatch;
 use crate::{
     client::{
@@ -21,7 +20,7 @@ const BLOCK_BYTES: u64 = 256 * 1024;
 
 /// A file on its way into its journal.
 #[derive(Debug)]
-pub(super) struct Feed<F = File> {
+pub(crate) struct Feed<F = File> {
     stream: AppendStream,
     file: Arc<F>,
     path: PathBuf,
@@ -34,7 +33,7 @@ pub(super) struct Feed<F = File> {
 
 /// Why no more of a file can be sent.
 #[derive(Debug)]
-pub(super) enum FeedError {
+pub(crate) enum FeedError {
     /// The last bytes that were sent are not in the file any more.
     Changed,
     Client(ClientError),
@@ -48,7 +47,7 @@ impl From<ClientError> for FeedError {
 
 impl<F: ReadAt> Feed<F> {
     /// Sends what follows `sent`, which ends where the stream was opened.
-    pub(super) fn new(stream: AppendStream, file: Arc<F>, path: PathBuf, sent: Sent) -> Self {
+    pub(crate) fn new(stream: AppendStream, file: Arc<F>, path: PathBuf, sent: Sent) -> Self {
         Self {
             stream,
             file,
@@ -60,22 +59,20 @@ impl<F: ReadAt> Feed<F> {
     }
 
     /// Everything before this offset was given to the stream.
-    pub(super) fn end(&self) -> Offset {
+    pub(crate) fn end(&self) -> Offset {
         self.stream.end()
     }
 
-    #[cfg(feature = "cli")]
-    pub(super) fn file(&self) -> Arc<F> {
+    pub(crate) fn file(&self) -> Arc<F> {
         self.file.clone()
     }
 
-    #[cfg(feature = "cli")]
-    pub(super) fn watch(&self) -> AppendWatch {
+    pub(crate) fn watch(&self) -> AppendWatch {
         self.stream.watch()
     }
 
     /// What was given to the stream.
-    pub(super) fn sent(&mut self) -> &Sent {
+    pub(crate) fn sent(&mut self) -> &Sent {
         let taken = self.stream.end().since(self.sent.checksum.end);
         let taken = usize::try_from(taken).map_or(self.block.len(), |n| n.min(self.block.len()));
         self.sent.add(&self.block.split_to(taken));
@@ -86,7 +83,7 @@ impl<F: ReadAt> Feed<F> {
     ///
     /// # Errors
     /// `Changed`; or the error that ended the stream for good, or of the file.
-    pub(super) async fn send(&mut self, to: Offset) -> Result<(), FeedError> {
+    pub(crate) async fn send(&mut self, to: Offset) -> Result<(), FeedError> {
         self.sent();
         if self.block.is_empty() {
             self.block = self.read(to).await?;
@@ -126,7 +123,7 @@ impl<F: ReadAt> Feed<F> {
     ///
     /// # Errors
     /// The error that ended the stream for good.
-    pub(super) async fn close(mut self) -> Result<(AppendProgress, Sent), ClientError> {
+    pub(crate) async fn close(mut self) -> Result<(AppendProgress, Sent), ClientError> {
         self.sent();
         Ok((self.stream.close().await?, self.sent))
     }

@@ -103,7 +103,7 @@ impl JournalMirror {
     }
 
     /// Tells the mirror that the file has at least `length` bytes now. Never waits.
-    pub(in crate::client) fn grown(&self, length: Offset) {
+    pub(crate) fn grown(&self, length: Offset) {
         self.local.send_modify(|known| *known = length.max(*known));
     }
 
@@ -149,25 +149,21 @@ impl MirrorHandle {
     }
 
     /// The length that the mirror was last told.
-    #[cfg(feature = "cli")]
     pub(crate) fn announced(&self) -> Offset {
         *self.local.borrow()
     }
 
     /// Everything before this offset is durable.
-    #[cfg(feature = "cli")]
     pub(crate) fn durable(&self) -> Offset {
         self.stream.progress().durable
     }
 
     /// Whether the cluster takes no new data, as far as is known.
-    #[cfg(feature = "cli")]
     pub(crate) fn is_full(&self) -> bool {
         self.stream.is_full()
     }
 
     /// Whether a full cluster refuses the next bytes at the moment.
-    #[cfg(feature = "cli")]
     pub(crate) fn is_refused(&self) -> bool {
         self.stream.is_refused()
     }

@@ -4,14 +4,11 @@
 //! content   what was sent of a file: its checksum, and the comparison with the cluster's bytes
 //! feed      reads the next bytes of the file, and appends them to the journal
 //! journal   mirrors a file that this process writes: the journal of a `JournaledDir`
-//! dir       mirrors the files of a directory that other processes write
 //! ```
 
-mod content;
-#[cfg(feature = "cli")]
-pub mod dir;
-mod feed;
+pub(crate) mod content;
+pub(crate) mod feed;
 mod journal;
 
-pub(super) use content::{compare, stat};
+pub(crate) use content::{compare, stat};
 pub use journal::{JournalMirror, MirrorHandle, MirrorStatus};

@@ -44,7 +44,7 @@ impl Client {
         .await
     }
 
-    pub(super) async fn copy_found(
+    pub(crate) async fn copy_found(
         &self,
         options: RestoreOptions,
         found: Found,

@@ -78,7 +78,7 @@ async fn find(
 }
 
 /// The one journal of a worker that may be folded, and its tail: the first with operations.
-pub(super) fn foldable(taken: &TakenOver) -> Option<(&JournalName, Offset)> {
+pub(crate) fn foldable(taken: &TakenOver) -> Option<(&JournalName, Offset)> {
     let mut journals = taken.journals.iter();
     let found = journals.find(|(_, (_, kind, tail))| *kind == JournalKind::Ops && tail.0 > 0);
     found.map(|(name, (_, _, tail))| (name, *tail))

@@ -22,41 +22,36 @@
 //! worker continues in another journal, which a restore replays after this one if its name sorts after it. This happens only with
 //! a checkpoint that was committed at an offset within a record; [`JournaledDir`](super::JournaledDir) commits none.
 
-#[cfg(feature = "cli")]
 mod backup;
 mod copy;
 
-#[cfg(feature = "cli")]
-mod earlier;
 mod fetch;
 mod job;
 mod left_out;
 mod legacy;
 mod listed;
 
-mod folds;
+pub(crate) mod folds;
 pub(crate) mod mounts;
 mod native;
-mod options;
+pub(crate) mod options;
 mod owner;
 mod pipeline;
 mod plan;
-mod rehearsal;
+pub(crate) mod rehearsal;
 mod removal;
 mod report;
 mod resume;
 mod scanned;
 mod segmented;
-mod space;
-mod staging;
+pub(crate) mod space;
+pub(crate) mod staging;
 
-mod strategy;
+pub(crate) mod strategy;
 mod suggest;
-pub(super) mod takeover;
+pub(crate) mod takeover;
 pub(super) mod volume;
 
-#[cfg(feature = "cli")]
-pub(crate) use earlier::Earlier;
 pub use job::JobRestoreOptions;
 pub use listed::PlannedJournal;
 pub use options::{OnProgress, RestoreOptions, RestorePhase, RestoreProgress};
@@ -65,14 +60,12 @@ pub use rehearsal::Rehearsal;
 pub use report::{
     CutTail, LegacyReport, RefusalReason, RefusedPath, RestoreReport, RestoredJournal, TornTail,
 };
-#[cfg(feature = "cli")]
 pub(crate) use volume::{dry_replay::DryReplay, fed::VolumeReplay};
 
 use super::{Client, ClientError};
 use legacy::Others;
 use options::Restore;
 pub(super) use pipeline::Checked;
-#[cfg(feature = "cli")]
 pub(crate) use report::{is_unmapped, refusal};
 use strategy::{Found, Goal};
 
@@ -126,7 +119,6 @@ impl Client {
     }
 
     /// Refuses to cut a legacy worker alone at a restore point where the rest of its job would not find it again.
-    #[cfg(feature = "cli")]
     pub(crate) async fn refuse_lone_cut(
         &self,
         worker: &crate::domain::WorkerRef,

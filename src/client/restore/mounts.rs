@@ -36,7 +36,6 @@ pub(crate) fn source_at(directory: &Path) -> Option<String> {
 }
 
 /// The places at which a source is mounted.
-#[cfg(feature = "cli")]
 pub(crate) fn points_of(source: &str) -> Vec<PathBuf> {
     let listed = fs::read(Path::new("/proc/self/mountinfo")).unwrap_or_default();
     let points = listed.split(|byte| *byte == b'\n').filter_map(|line| {
@@ -49,7 +48,6 @@ pub(crate) fn points_of(source: &str) -> Vec<PathBuf> {
 }
 
 /// The user whose `run` has mounted a directory, given without links.
-#[cfg(feature = "cli")]
 pub(crate) fn user_of_run_at(directory: &Path) -> Option<u32> {
     let (_, options) = mount_at(directory).filter(|(source, _)| source.starts_with(RUN_SOURCE))?;
     options

@@ -105,7 +105,7 @@ pub struct RestoreProgress {
 pub type OnProgress<'a> = &'a (dyn Fn(RestoreProgress) + Send + Sync);
 
 /// What a restore works with.
-pub(super) struct Restore<'a> {
+pub(crate) struct Restore<'a> {
     pub(super) client: &'a Client,
     pub(super) options: RestoreOptions,
     /// The address of the only member to fetch from.
@@ -121,7 +121,7 @@ pub(super) struct Restore<'a> {
 }
 
 impl<'a> Restore<'a> {
-    pub(super) async fn new(
+    pub(crate) async fn new(
         client: &'a Client,
         options: RestoreOptions,
         on_progress: OnProgress<'a>,
@@ -144,7 +144,7 @@ impl<'a> Restore<'a> {
     }
 
     /// From now on it changes nothing in the cluster. Returns the journals as a takeover would leave them.
-    pub(super) async fn without_takeover(
+    pub(crate) async fn without_takeover(
         &mut self,
         found: &Found,
     ) -> Result<TakenOver, ClientError> {

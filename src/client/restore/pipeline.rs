@@ -221,7 +221,7 @@ impl Sources {
 
 impl Restore<'_> {
     /// Fetches the journals into the staging directory, and replays them there.
-    pub(super) async fn remake(
+    pub(crate) async fn remake(
         &self,
         strategy: &mut Strategy,
         staging: &Staging,

@@ -104,7 +104,7 @@ impl Client {
     }
 
     /// The worker's checkpoint at the restore point.
-    pub(in crate::client) async fn checkpoint_now(
+    pub(crate) async fn checkpoint_now(
         &self,
         worker: &WorkerRef,
         point: RestorePoint,

@@ -82,7 +82,7 @@ impl Client {
 }
 
 /// Repeats a restore without a takeover a few times, as long as somebody cuts a journal meanwhile.
-pub(super) async fn while_cut<T, A: Future<Output = Result<T, ClientError>>>(
+pub(crate) async fn while_cut<T, A: Future<Output = Result<T, ClientError>>>(
     attempt: impl Fn() -> A,
 ) -> Result<T, ClientError> {
     const ATTEMPTS: usize = 5;

@@ -182,14 +182,12 @@ pub(super) struct Planned {
 }
 
 /// Says that so many paths were refused, and why the first was.
-#[cfg(feature = "cli")]
 pub(crate) fn refusal(count: usize, path: &str, why: &impl std::fmt::Display) -> String {
     let were = if count == 1 { "was" } else { "were" };
     format!("{count} of its paths {were} refused; the first is {path:?}: {why}")
 }
 
 /// Whether a path was refused for want of a path rule, which only whoever restores can give.
-#[cfg(feature = "cli")]
 pub(crate) fn is_unmapped(why: &RefusalReason) -> bool {
     matches!(why, RefusalReason::Path(Refusal::Unmapped))
 }

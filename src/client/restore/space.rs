@@ -28,7 +28,7 @@ const READ_BYTES: u64 = 64 << 20;
 const FILES_MAX: usize = 1 << 20;
 
 /// What a volume needs beside its files: the last records of its journal.
-pub(super) const BUFFER_BYTES: u64 = 4 << 20;
+pub(crate) const BUFFER_BYTES: u64 = 4 << 20;
 /// A journal that needs space.
 #[derive(Debug, Clone)]
 pub(super) struct Needed {
@@ -87,7 +87,7 @@ pub(super) struct Need<'a> {
 ///
 /// # Errors
 /// `LocalState` when there is not enough space; or as any call.
-pub(super) async fn check(
+pub(crate) async fn check(
     client: &Client,
     directory: &Path,
     needs: &[Need<'_>],
@@ -138,7 +138,7 @@ pub(super) fn fits_twice(staging: &Staging, taken: &TakenOver, folds: &Folds) ->
     free.saturating_add(noted_bytes(&staging.notes())) / 2 >= bytes + BUFFER_BYTES
 }
 
-pub(super) fn refusal(directory: &Path, free: u64, needed: u64) -> ClientError {
+pub(crate) fn refusal(directory: &Path, free: u64, needed: u64) -> ClientError {
     ClientError::NoRoom {
         path: directory.into(),
         free,

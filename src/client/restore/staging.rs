@@ -104,7 +104,7 @@ impl Numbered {
 
 /// The staging directory of a restore. Removed with its last clone, except for what the next restore can go on with.
 #[derive(Debug, Clone)]
-pub(super) struct Staging {
+pub(crate) struct Staging {
     root: Arc<Root>,
     is_resumable: bool,
 }
@@ -141,7 +141,7 @@ impl Staging {
     }
 
     /// The same for a restore that can be resumed. It gets what the last interrupted one has fetched.
-    pub(super) fn resume(
+    pub(crate) fn resume(
         place: &Numbered,
         epoch: Epoch,
     ) -> Result<(Self, Vec<PathBuf>), ClientError> {
@@ -306,12 +306,12 @@ impl Staging {
     }
 
     /// The directory into which operations are replayed.
-    pub(super) fn files(&self) -> PathBuf {
+    pub(crate) fn files(&self) -> PathBuf {
         self.root.path.join("files")
     }
 
     /// The directory into which journals are fetched.
-    pub(super) fn journals(&self) -> PathBuf {
+    pub(crate) fn journals(&self) -> PathBuf {
         self.root.path.join(JOURNALS)
     }
 
@@ -369,7 +369,6 @@ pub(super) fn lock_if_used(directory: &Path) -> Result<Option<DirectoryLock>, Cl
         let path = directory.join(format::RUN_DIR);
         let lock = DirectoryLock::on(fs::open(&path), &path, directory)?;
         // A `run` that was killed with its container, or a host that went down, has left it sealed.
-        #[cfg(feature = "cli")]
         crate::client::volume::seal::lift_all(directory)
             .map_err(|error| ClientError::local("unseal", directory, error))?;
         return Ok(Some(lock));

@@ -30,7 +30,7 @@ use crate::{
 
 /// A kind of worker.
 #[derive(Debug)]
-pub(super) enum Strategy {
+pub(crate) enum Strategy {
     /// Has a directory for itself.
     Native(Native),
     /// Has the volume of `run`.
@@ -41,30 +41,29 @@ pub(super) enum Strategy {
 
 /// What a restore is to make.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Goal<'a> {
+pub(crate) enum Goal<'a> {
     /// The directory in which the worker goes on.
     Worker,
     /// Files without an identity; of a volume only these paths, if there are any.
     Copy(&'a [PathBuf]),
     /// The volume for a host of `run`, even if the worker has none yet.
-    #[cfg(feature = "cli")]
     Host,
 }
 
 /// What the cluster says about a worker that is to be restored.
 #[derive(Debug)]
-pub(super) struct Found {
-    pub(super) strategy: Strategy,
+pub(crate) struct Found {
+    pub(crate) strategy: Strategy,
     /// The checkpoint that the restore point means now; `None` for the latest bytes.
     pub(super) checkpoint: Option<CheckpointId>,
     /// Whether the latest state was asked for, and the worker is known to be [`scanned`].
     pub(super) is_scanned: bool,
     /// The journals to fetch.
-    pub(super) journals: Vec<PlannedJournal>,
+    pub(crate) journals: Vec<PlannedJournal>,
     /// All of its journals.
     pub(super) listed: Listed,
     /// The same, as the cluster has answered.
-    pub(super) answer: pb::ListJournalsResponse,
+    pub(crate) answer: pb::ListJournalsResponse,
 }
 
 impl Found {
@@ -73,7 +72,7 @@ impl Found {
     /// # Errors
     /// `Refused` when the options do not fit the worker, `NoSuchWorker` when there is none, `Rejected` when there is no such
     /// checkpoint; or as any call.
-    pub(super) async fn find(
+    pub(crate) async fn find(
         client: &Client,
         options: &RestoreOptions,
         goal: Goal<'_>,
@@ -139,7 +138,7 @@ impl Found {
     }
 
     /// What needs space of the journals to fetch.
-    pub(super) fn needed(&self) -> Vec<Needed> {
+    pub(crate) fn needed(&self) -> Vec<Needed> {
         match &self.strategy {
             Strategy::Volume(volume) if !volume.only.is_empty() => Vec::new(),
             _ => Needed::all(&self.journals, &self.listed),
@@ -222,7 +221,6 @@ impl Strategy {
         };
         let has_volume = listed.keys().any(is_volume);
         match (Legacy::find(client, options, listed).await?, goal) {
-            #[cfg(feature = "cli")]
             (_, Goal::Host) => volume(&[]),
             (None, Goal::Worker) if has_volume => volume(&[]),
             (None, Goal::Copy(only)) if has_volume => volume(only),
@@ -256,7 +254,7 @@ impl Strategy {
     }
 
     /// Where the restore is prepared.
-    pub(super) fn staging(&self) -> Numbered {
+    pub(crate) fn staging(&self) -> Numbered {
         match self {
             Self::Native(native) | Self::Volume(Volume { native, .. }) => native.target.staging(),
             Self::Legacy(legacy) => legacy.staging(),
@@ -264,7 +262,7 @@ impl Strategy {
     }
 
     /// What needs space on the disk.
-    pub(super) fn need<'a>(&self, options: &'a RestoreOptions, journals: &'a [Needed]) -> Need<'a> {
+    pub(crate) fn need<'a>(&self, options: &'a RestoreOptions, journals: &'a [Needed]) -> Need<'a> {
         Need {
             worker: &options.worker,
             journals,

@@ -26,7 +26,7 @@ const TAKEOVERS_MAX: u32 = 4;
 /// raises the epoch before it starts the program, so the servers then refuse a late takeover.
 ///
 /// With a `rollback_epoch`, the servers refuse the takeover once that rollback is over.
-pub(in crate::client) async fn take_over(
+pub(crate) async fn take_over(
     client: &Client,
     options: &RestoreOptions,
     runner: Option<u64>,
@@ -97,7 +97,7 @@ pub(super) async fn current(
 }
 
 /// The same, but fails with `EpochFenced` for a `runner` that has lost the lease or the worker.
-pub(in crate::client) async fn current_for(
+pub(crate) async fn current_for(
     client: &Client,
     worker: &WorkerRef,
     runner: Option<u64>,
@@ -140,7 +140,7 @@ pub(in crate::client) async fn current_for(
 
 /// Cuts a torn record off in the cluster; returns false when a checkpoint covers it. When the answer is lost, raises the epoch
 /// first, because a late cut must not remove what the new incarnation has appended by then.
-pub(in crate::client) async fn cut(
+pub(crate) async fn cut(
     client: &Client,
     taken: &mut TakenOver,
     journal: &JournalRef,

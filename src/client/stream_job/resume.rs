@@ -13,7 +13,8 @@ use crate::{
     },
     codec::wire::{checkpoint_id_from_pb, worker_from_pb},
     domain::{
-        Epoch, OpenWorker, Rejected, RestorePoint, WorkerName, WorkerRef, limits::NAME_BYTES_MAX,
+        Epoch, Rejected, RestorePoint, WorkerName, WorkerRef, limits::NAME_BYTES_MAX,
+        takeover::FIRST_OPEN,
     },
     env::task,
     pb,
@@ -80,7 +81,7 @@ fn is_new(stat: &pb::WorkerStat) -> bool {
         && stat
             .succession
             .as_ref()
-            .is_some_and(|it| it.by == OpenWorker::FIRST_OPEN)
+            .is_some_and(|it| it.by == FIRST_OPEN)
 }
 
 impl Job {

@@ -6,12 +6,10 @@ use tonic::{Status, Streaming};
 use super::{Node, bad_request, broken, faults::fires, rejected};
 use crate::{
     codec::{CodecError, wire},
-    domain::{
-        Append, AppendBatch, Command, Epoch, FencingToken, JournalId, Offset, OpenJournal, Outcome,
-        Writer,
-    },
+    domain::{Epoch, FencingToken, JournalId, Offset, Writer},
     env::time,
     pb::{self, append_request, append_response},
+    rules::{Append, AppendBatch, Command, OpenJournal, Outcome},
 };
 
 impl Node {

@@ -5,8 +5,9 @@ use tonic::{Request, Response, Status};
 use super::{Answers, Node, bad_request, rejected};
 use crate::{
     codec::wire,
-    domain::{Checkpoint, Command, JournalId, Offset, Outcome},
+    domain::{JournalId, Offset},
     pb,
+    rules::{Checkpoint, Command, Outcome},
 };
 
 #[tonic::async_trait]

@@ -4,9 +4,12 @@ use bytes::Bytes;
 
 use super::FakeState;
 use crate::{
-    codec::ops::fold::{Bounds, fold_whole},
-    domain::{Command, JournalRef, TendHistory},
+    domain::JournalRef,
     pb::tend_history::{Extend, Finish, Report, Step, Trim},
+    rules::{
+        Command, TendHistory,
+        fold::{Bounds, fold_whole},
+    },
 };
 
 impl FakeState {

@@ -30,15 +30,13 @@ use ports::free_address;
 use super::{Client, ClientOptions};
 use crate::{
     codec::{CodecError, wire},
-    domain::{
-        Command, Epoch, FencingToken, Journal, JournalId, JournalKind, JournalRef, Outcome,
-        Rejected, State, StoreChange, WorkerRef,
-    },
+    domain::{Epoch, FencingToken, JournalId, JournalKind, JournalRef, Rejected, WorkerRef},
     env::{
         net::{self, ChannelOptions},
         sync::Mutex,
     },
     pb::{self, read_response},
+    rules::{Command, Journal, Outcome, State, StoreChange},
 };
 
 /// Bytes of one read answer: small, so that ranges take several.
@@ -131,7 +129,7 @@ fn broken() -> Status {
 }
 
 /// A cluster of nodes that share one state.
-pub(super) struct FakeCluster {
+pub(crate) struct FakeCluster {
     shared: Arc<Mutex<FakeState>>,
     disk: Arc<tokio::sync::Mutex<()>>,
     nodes: Vec<Option<Runtime>>,
@@ -146,7 +144,7 @@ impl Drop for FakeCluster {
 }
 
 impl FakeCluster {
-    pub(super) async fn start(nodes: usize) -> Self {
+    pub(crate) async fn start(nodes: usize) -> Self {
         let mut cluster = Self {
             shared: Arc::default(),
             disk: Arc::default(),
@@ -165,14 +163,14 @@ impl FakeCluster {
     }
 
     /// Ends a node at once: its connections break.
-    pub(super) fn kill(&mut self, node: usize) {
+    pub(crate) fn kill(&mut self, node: usize) {
         if let Some(runtime) = self.nodes[node].take() {
             runtime.shutdown_background();
         }
     }
 
     /// Waits until the port of a killed node refuses connections; its tasks take a moment to end.
-    pub(super) async fn gone(&self, node: usize) {
+    pub(crate) async fn gone(&self, node: usize) {
         let address = self.address(node);
         let gone = tokio::time::timeout(DEADLINE, async {
             while net::connect(&address).await.is_ok() {
@@ -183,7 +181,7 @@ impl FakeCluster {
     }
 
     /// Starts a node again, at its old address.
-    pub(super) async fn restart(&mut self, node: usize) {
+    pub(crate) async fn restart(&mut self, node: usize) {
         self.kill(node);
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
@@ -230,28 +228,28 @@ impl FakeCluster {
     }
 
     /// A client with short timeouts that knows only these nodes at first.
-    pub(super) fn client(&self, nodes: &[usize]) -> Client {
+    pub(crate) fn client(&self, nodes: &[usize]) -> Client {
         let mut options = ClientOptions::new(nodes.iter().map(|node| self.address(*node)));
         options.timeout = Duration::from_secs(3);
         options.attempt_timeout = Duration::from_secs(1);
         Client::new(options).unwrap()
     }
 
-    pub(super) fn lead(&self, node: usize) {
+    pub(crate) fn lead(&self, node: usize) {
         self.shared().leader = node;
     }
 
-    pub(super) fn fault(&self, node: usize, change: impl FnOnce(&mut Faults)) {
+    pub(crate) fn fault(&self, node: usize, change: impl FnOnce(&mut Faults)) {
         change(&mut self.shared().faults[node]);
     }
 
     /// How often the node's faults have occurred.
-    pub(super) fn fired(&self, node: usize) -> Fired {
+    pub(crate) fn fired(&self, node: usize) -> Fired {
         self.shared().fired[node].clone()
     }
 
     /// Waits until `condition` holds of the cluster.
-    pub(super) async fn until(&self, what: &str, condition: impl Fn(&Self) -> bool) {
+    pub(crate) async fn until(&self, what: &str, condition: impl Fn(&Self) -> bool) {
         let waited = tokio::time::timeout(DEADLINE, async {
             while !condition(self) {
                 tokio::time::sleep(Duration::from_millis(2)).await;
@@ -274,7 +272,7 @@ impl FakeCluster {
     }
 
     /// The bytes of a journal, and the token of its writer.
-    pub(super) fn journal(&self, journal: &JournalRef) -> (Vec<u8>, FencingToken) {
+    pub(crate) fn journal(&self, journal: &JournalRef) -> (Vec<u8>, FencingToken) {
         let shared = self.shared();
         let found = shared.state.journal(journal).unwrap();
         let bytes = found.whole(&shared.bytes);
@@ -290,7 +288,7 @@ impl FakeCluster {
         self.shared().state.worker(worker).unwrap().epoch
     }
 
-    pub(super) fn apply(&self, command: &Command) -> Result<Outcome, Rejected> {
+    pub(crate) fn apply(&self, command: &Command) -> Result<Outcome, Rejected> {
         self.shared().apply(command)
     }
 
@@ -315,7 +313,7 @@ impl FakeCluster {
     }
 
     /// Number of append streams opened at a node.
-    pub(super) fn append_opens(&self, node: usize) -> u32 {
+    pub(crate) fn append_opens(&self, node: usize) -> u32 {
         self.shared().append_opens[node]
     }
 }
@@ -611,7 +609,7 @@ impl pb::journals_server::Journals for Node {
 }
 
 /// A worker for tests.
-pub(super) fn worker() -> WorkerRef {
+pub(crate) fn worker() -> WorkerRef {
     "job/worker".parse().unwrap()
 }
 

@@ -6,8 +6,8 @@ use tonic::{Code, Request, Response, Status};
 use super::{Node, failed, rejected};
 use crate::{
     codec::wire,
-    domain::{Command, Outcome, Worker},
     pb,
+    rules::{Command, Outcome, Worker},
 };
 
 impl Node {

@@ -12,10 +12,9 @@ use super::super::{
 };
 use super::{foreign_takeover, pattern};
 use crate::{
-    domain::{
-        Append, AppendBatch, Command, Epoch, JournalRef, Offset, OpenJournal, Outcome, Rejected,
-    },
+    domain::{Epoch, JournalRef, Offset, Rejected},
     env::time::Instant,
+    rules::{Append, AppendBatch, Command, OpenJournal, Outcome},
 };
 
 async fn worker_on_one_node() -> (FakeCluster, Client, Epoch, JournalRef) {

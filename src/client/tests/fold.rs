@@ -9,9 +9,10 @@ use super::super::{
 };
 use super::{checkpoint, journal, one_node, pattern};
 use crate::{
-    domain::{BeginFold, ClusterVersion, Command, Offset, RaiseVersion, SetRetention},
+    domain::{ClusterVersion, Offset},
     env::time::{self, Instant},
     pb,
+    rules::{BeginFold, Command, RaiseVersion, SetRetention},
 };
 
 const WITHIN: Duration = Duration::from_secs(30);

@@ -11,10 +11,6 @@ mod directory;
 mod endpoints;
 mod fold;
 mod legacy_restore;
-#[cfg(feature = "cli")]
-mod mirror_content;
-#[cfg(feature = "cli")]
-mod mirror_dir;
 mod read;
 mod rehearsal;
 mod restore;
@@ -24,7 +20,10 @@ use super::{
     Client,
     testing::{FakeCluster, worker},
 };
-use crate::domain::{CheckpointId, Command, JournalRef, RestorePoint, Takeover, WorkerRef};
+use crate::{
+    domain::{CheckpointId, JournalRef, RestorePoint, WorkerRef},
+    rules::{Command, Takeover},
+};
 
 /// A cluster of one node, its client, and an empty directory.
 async fn one_node() -> (FakeCluster, Client, tempfile::TempDir) {
@@ -34,7 +33,7 @@ async fn one_node() -> (FakeCluster, Client, tempfile::TempDir) {
 }
 
 /// A takeover by someone else.
-fn foreign_takeover(worker: &WorkerRef) -> Command {
+pub(crate) fn foreign_takeover(worker: &WorkerRef) -> Command {
     Command::Takeover(Takeover {
         worker: worker.clone(),
         expected_epoch: None,
@@ -51,7 +50,7 @@ fn journal() -> JournalRef {
     worker().journal("worker.journal".parse().unwrap())
 }
 
-fn checkpoint(number: u64) -> CheckpointId {
+pub(crate) fn checkpoint(number: u64) -> CheckpointId {
     CheckpointId {
         rollback_epoch: 0,
         number,
@@ -59,7 +58,7 @@ fn checkpoint(number: u64) -> CheckpointId {
 }
 
 /// Bytes in which a shift or a repetition shows.
-fn pattern(bytes: usize) -> Vec<u8> {
+pub(crate) fn pattern(bytes: usize) -> Vec<u8> {
     let mut value = 1u32;
     let mut next = || {
         value = value.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);

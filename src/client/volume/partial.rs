@@ -6,7 +6,7 @@ use prost::Message;
 
 use super::{
     format::{DATA_DIR, TABLE_FILES, Tree, data_path},
-    local::Files,
+    resync::files::Files,
 };
 use crate::{
     client::{
@@ -16,8 +16,7 @@ use crate::{
         read_files::{Answer, FilesReader},
         restore::{OnProgress, RestorePhase, RestoreProgress},
     },
-    codec::ops::fold::RANGES_MAX,
-    domain::{JournalRef, Offset},
+    domain::{JournalRef, Offset, limits::RANGES_MAX},
     env::{fs, task},
     pb,
 };

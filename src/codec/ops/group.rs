@@ -41,7 +41,6 @@ impl OpenGroup {
     }
 
     /// Notes a record, and encodes it for a reader who wants only some files: if it changes one of them, or begins or ends a group.
-    #[cfg(feature = "server")]
     pub(crate) fn excerpt(
         &mut self,
         record: &Record,

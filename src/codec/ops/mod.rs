@@ -16,8 +16,7 @@
 
 #![deny(clippy::indexing_slicing)]
 
-#[cfg(feature = "server")]
-pub(crate) mod fold;
+pub(crate) mod block_hash;
 mod group;
 mod padding;
 
@@ -49,7 +48,7 @@ const LENGTH_BYTES: usize = 4;
 /// Bytes between the length field and the ints: version, op, the two counts, tag.
 const HEADER_BYTES: u32 = 12;
 /// Lengths and offsets are signed in the format, so they must be below this.
-const SIGNED_END: u64 = 1 << 63;
+pub(crate) const SIGNED_END: u64 = 1 << 63;
 
 /// One change to one file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -79,7 +78,6 @@ pub enum Op {
 
 impl Op {
     /// The bytes of its file that may differ afterwards.
-    #[cfg(feature = "cli")]
     pub(crate) fn changed_range(&self) -> std::ops::Range<u64> {
         match self {
             Self::WriteV { offset, data, .. } => *offset..offset.saturating_add(data.len() as u64),

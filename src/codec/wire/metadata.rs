@@ -19,10 +19,6 @@ pub(crate) const WARNING: &str = "dos-warning-bin";
 
 /// The purpose of a read that no program waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[cfg_attr(
-    not(feature = "server"),
-    expect(dead_code, reason = "only the command line reads in the background")
-)]
 pub(crate) enum Background {
     /// A copy or a restore test.
     Copy,
@@ -44,7 +40,6 @@ impl Background {
     }
 
     /// `None` also for a purpose that only a later release knows.
-    #[cfg(feature = "server")]
     pub(crate) fn of(call: &MetadataMap) -> Option<Self> {
         let name = call.get(BACKGROUND)?;
         [Self::Copy, Self::Standby]
@@ -61,7 +56,6 @@ pub(crate) fn put(call: &mut MetadataMap, key: &'static str, offset: Option<Offs
 
 /// # Errors
 /// When it is there, and no number.
-#[cfg(feature = "server")]
 pub(crate) fn get(
     call: &MetadataMap,
     key: &'static str,

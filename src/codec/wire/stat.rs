@@ -1,19 +1,9 @@
 //! What a reader compares before it goes on in a journal that may have changed.
 
 use crate::{
-    domain::{JournalName, Offset, journal::Fold},
+    domain::{JournalName, Offset},
     pb,
 };
-
-impl From<Fold> for pb::Folded {
-    fn from(fold: Fold) -> Self {
-        Self {
-            count: fold.count,
-            base_end: fold.base_end.0,
-            own_from: fold.own_from.0,
-        }
-    }
-}
 
 impl pb::JournalStat {
     /// Whether who has read a journal up to `at` may go on there in the journal that is `now`. The bytes before it may be others

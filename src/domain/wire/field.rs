@@ -4,14 +4,14 @@ use super::{Wire, endpoints::*, names::*};
 use crate::{
     domain::{
         Addresses, CheckpointId, Epoch, FencingToken, JobName, JournalId, JournalKind, JournalName,
-        JournalRef, NodeId, Offset, TakeoverInfo, WorkerId, WorkerName, WorkerRef, Writer, job,
+        JournalRef, NodeId, Offset, TakeoverInfo, WorkerId, WorkerName, WorkerRef, Writer,
         rejected::what,
     },
     pb,
 };
 
 /// A value that travels as a `Pb`.
-pub(in crate::domain) trait Field<Pb>: Sized {
+pub(crate) trait Field<Pb>: Sized {
     fn to_pb(&self) -> Pb;
     fn from_pb(pb: Pb) -> Wire<Self>;
 }
@@ -35,23 +35,24 @@ macro_rules! message {
         }
     };
 }
-pub(in crate::domain) use message;
+pub(crate) use message;
 
 /// A row is a type, its wire form, and how `it` gets there and back.
 macro_rules! fields {
     (|$it:ident| $($type:ty = $pb:ty: $to:expr, $from:expr;)*) => {$(
-        impl Field<$pb> for $type {
+        impl $crate::domain::wire::Field<$pb> for $type {
             fn to_pb(&self) -> $pb {
                 let $it = self;
                 $to
             }
 
-            fn from_pb($it: $pb) -> Wire<Self> {
+            fn from_pb($it: $pb) -> $crate::domain::wire::Wire<Self> {
                 $from
             }
         }
     )*};
 }
+pub(crate) use fields;
 
 fields! { |it|
     bool = bool: *it, Ok(it);
@@ -68,17 +69,6 @@ fields! { |it|
     JournalId = u64: it.0, Ok(Self(it));
     WorkerId = u64: it.0, Ok(Self(it));
     CheckpointId = pb::CheckpointId: checkpoint_id_to_pb(*it), checkpoint_id_from_pb(Some(it));
-    job::Roster = pb::StoredRoster: it.clone().into(), it.try_into();
-    job::ClusterRestore = pb::StoredClusterRestore: it.clone().into(), it.try_into();
-    job::Survivor = pb::StoredSurvivor: (*it).into(), it.try_into();
-    job::Discard = pb::StoredDiscard: it.clone().into(), it.try_into();
-    job::SpentIds = pb::StoredSpentIds: it.clone().into(), it.try_into();
-    job::Rollback = pb::StoredRollback: it.clone().into(), it.try_into();
-    job::FencedWorker = pb::StoredFencedWorker: it.clone().into(), it.try_into();
-    job::LineSetback = pb::LineSetback: it.clone().into(), it.try_into();
-    job::Removal = pb::StoredRemoval: it.clone().into(), it.try_into();
-    job::Savepoint = pb::StoredSavepoint: it.clone().into(), it.try_into();
-    job::JobRewind = pb::StoredJobRewind: it.clone().into(), it.try_into();
     NodeId = u64: it.0, Ok(Self(it));
     Offset = u64: it.0, Ok(Self(it));
     Writer = u64: it.0, Ok(Self(it));

@@ -8,10 +8,10 @@ mod field;
 pub(crate) mod names;
 mod rejected;
 
-pub(super) use endpoints::*;
+pub(crate) use endpoints::*;
 pub use error::CodecError;
-pub(super) use field::{Field, message};
-pub(super) use names::*;
+pub(crate) use field::{Field, fields, message};
+pub(crate) use names::*;
 
 pub(crate) type Wire<T> = Result<T, CodecError>;
 

@@ -4,7 +4,7 @@ use super::{CodecError, Wire, required};
 use crate::{
     domain::{
         CheckpointId, Epoch, FencingToken, JobName, JournalId, JournalKind, JournalName,
-        JournalRef, Member, NodeId, TakeoverInfo, WorkerName, WorkerRef, Writer,
+        JournalRef, TakeoverInfo, WorkerName, WorkerRef, Writer,
     },
     pb,
 };
@@ -181,34 +181,4 @@ pub fn succession_from_pb(succession: Option<pb::Succession>) -> Wire<TakeoverIn
         at_unix_ms: succession.at_unix_ms,
         log_index: succession.log_index,
     })
-}
-
-impl From<&Member> for pb::Member {
-    fn from(member: &Member) -> Self {
-        Self {
-            node_id: member.node.0,
-            incarnation: member.incarnation,
-            client_address: member.client_address.clone(),
-            peer_address: member.peer_address.clone(),
-            http_address: member.http_address.clone(),
-        }
-    }
-}
-
-impl From<Member> for pb::Member {
-    fn from(member: Member) -> Self {
-        (&member).into()
-    }
-}
-
-impl From<pb::Member> for Member {
-    fn from(member: pb::Member) -> Self {
-        Self {
-            node: NodeId(member.node_id),
-            incarnation: member.incarnation,
-            client_address: member.client_address,
-            peer_address: member.peer_address,
-            http_address: member.http_address,
-        }
-    }
 }

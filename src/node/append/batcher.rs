@@ -11,13 +11,14 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use super::{admission::Permit, forwarder::Forwarder};
 use crate::{
     domain::{
-        Append, AppendBatch, Appended, Command, Offset, OffsetRange, Outcome, Rejected,
+        Offset, OffsetRange, Rejected,
         limits::{BATCH_APPENDS_MAX, BATCH_BYTES_MAX},
     },
     env::{task, time},
     node::{metrics::Metrics, router::Router},
     planted::{self, Bug},
     raft::{ProposeError, Proposed},
+    rules::{Append, AppendBatch, Appended, Command, Outcome},
 };
 
 /// Most batches under way: enough to keep the log's writer and the network busy, few enough that batches grow under load.

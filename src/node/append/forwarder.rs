@@ -10,11 +10,11 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::batcher::Batch;
 use crate::{
-    codec::wire::answers_from_pb,
     domain::NodeId,
     env::{net, sync::Mutex, task},
     node::router::Router,
     pb,
+    rules::answers_from_pb,
 };
 
 /// Batches sent but not answered yet, in order; `None` once the stream is broken. Bounded by the batcher's permits.

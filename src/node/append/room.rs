@@ -3,10 +3,11 @@
 use tokio::sync::watch;
 
 use crate::{
-    domain::{JobName, JournalRef, Offset, State, journal},
+    domain::{JobName, JournalRef, Offset, journal},
     env::time::Duration,
     node::{job_space::Budgets, status::NodeError},
     raft::{Disks, NoNewData},
+    rules::State,
 };
 
 /// Most bytes that a stream may append to a full cluster on its way to a removal: the longest backlog of `run`, and a little more.

@@ -19,10 +19,11 @@ use crate::{
         CodecError,
         wire::{ErrorCode, attach_detail, detail_of},
     },
-    domain::{Append, Offset, OpenedJournal, Rejected, limits::APPEND_BYTES_MAX},
+    domain::{Offset, Rejected, limits::APPEND_BYTES_MAX},
     env::time::{self, Instant},
     node::status::NodeError,
     pb::{self, append_request::Request as Wire, append_response::Response},
+    rules::{Append, OpenedJournal},
 };
 
 /// `written` is reported by itself only when nothing became durable for this long. Reported at once, it would double the number
@@ -302,8 +303,11 @@ fn own(data: Bytes) -> Bytes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::{Appended, FencingToken, JournalId, OffsetRange};
     use crate::node::append::{Admission, OpenWriters};
+    use crate::{
+        domain::{FencingToken, JournalId, OffsetRange},
+        rules::Appended,
+    };
     use tonic::Code;
 
     fn opened() -> StreamSession {

@@ -14,9 +14,10 @@ use std::{
 
 use super::{recover::Position, succession};
 use crate::{
-    domain::{ClusterId, JobName, Member, NodeId, State},
+    domain::{ClusterId, JobName, NodeId},
     env::{fs, rng, task},
     raft::{begin_restored, checksum, end_of_image},
+    rules::{Member, State},
     storage::{
         Identity, StorageError, WriteGate, crashsafe,
         identity::{self, Recovery, parts},

@@ -6,13 +6,11 @@ use bytes::Bytes;
 
 use super::{BackupError, FileEntry, Manifest, OldCluster, Restoring, STATE_BYTES};
 use crate::{
-    domain::{
-        ClusterId, Journal, JournalId, NodeId, Offset, State, StoreChange, history::Revived,
-        job::JobExport,
-    },
+    domain::{ClusterId, JournalId, NodeId, Offset},
     env::{fs, task},
     pb,
     raft::mark_of_image,
+    rules::{Journal, State, StoreChange, history::Revived, job::JobExport},
     storage::{
         StorageError, crashsafe,
         state::{self, StateBatch, StateStore},

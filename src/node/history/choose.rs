@@ -2,9 +2,12 @@
 
 use super::fold::{End, Fold};
 use crate::{
-    codec::ops::fold::{Choice, Purpose, Rules, Usage},
-    domain::{Offset, history::NewBase, limits::PADDING_BYTES_MIN},
+    domain::{Offset, limits::PADDING_BYTES_MIN},
     pb::{BaseChoice, tend_pieces},
+    rules::{
+        fold::{Choice, Purpose, Rules, Usage},
+        history::NewBase,
+    },
 };
 
 /// A base that could be made.

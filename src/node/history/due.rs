@@ -2,8 +2,12 @@
 
 use super::{Keeper, space::NO_ROOM};
 use crate::{
-    codec::ops::fold::{Choice, Purpose, Rules, Urgency, Usage},
-    domain::{Journal, Offset, history::NewBase, limits::PADDING_BYTES_MIN},
+    domain::{Offset, limits::PADDING_BYTES_MIN},
+    rules::{
+        Journal,
+        fold::{Choice, Purpose, Rules, Urgency, Usage},
+        history::NewBase,
+    },
 };
 
 /// A fold that could begin now.

@@ -4,14 +4,11 @@ use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use super::{Keeper, PROPOSE_WITHIN, readers::Reading, source::Stop};
 use crate::{
-    codec::ops::fold::Source,
-    domain::{
-        BeginFold, ClusterId, Command, Journal, JournalId, Offset, OffsetRange, State, WorkerRef,
-        history::History,
-    },
+    domain::{ClusterId, JournalId, Offset, OffsetRange, WorkerRef},
     env::time,
     node::context::NodeContext,
     pb,
+    rules::{BeginFold, Command, Journal, State, fold::Source, history::History},
 };
 
 #[derive(Debug, Clone)]

@@ -13,13 +13,10 @@ use super::{
     source::{Stop, Stored},
 };
 use crate::{
-    codec::{
-        ops::fold::{Bounds, Excerpt, Extract, RANGES_MAX, Source, Walk},
-        wire::journal_from_pb,
-    },
+    codec::wire::journal_from_pb,
     domain::{
-        Journal, JournalKind, JournalRef, Offset, OffsetRange, State, history::Shared,
-        limits::SCRUB_BYTES_PER_SECOND,
+        JournalKind, JournalRef, Offset, OffsetRange,
+        limits::{RANGES_MAX, SCRUB_BYTES_PER_SECOND},
     },
     env::time::{self, Duration, Instant},
     node::{
@@ -27,6 +24,11 @@ use crate::{
         status::NodeError,
     },
     pb::{self, FilePart, FileParts, ReadFilesRequest, ReadFilesResponse, file_part::Content},
+    rules::{
+        Journal, State,
+        fold::{Bounds, Excerpt, Extract, Source, Walk},
+        history::Shared,
+    },
     storage::StorageError,
 };
 

@@ -20,11 +20,7 @@ use super::{
     space::NO_ROOM,
 };
 use crate::{
-    codec::ops::fold::{Bounds, Count, Patch, Progress, Usage, Walk},
-    domain::{
-        CHOSEN_CRC32C, Journal, JournalId, Offset, Rejected, history::Pending,
-        limits::PADDING_BYTES_MIN,
-    },
+    domain::{JournalId, Offset, Rejected, limits::PADDING_BYTES_MIN},
     env::{
         net::Flight,
         task::{self, JoinHandle},
@@ -34,6 +30,11 @@ use crate::{
     pb::{
         BaseChoice, Rewind,
         tend_history::{Extend, Finish, Report, Step},
+    },
+    rules::{
+        CHOSEN_CRC32C, Journal,
+        fold::{Bounds, Count, Patch, Progress, Usage, Walk},
+        history::Pending,
     },
 };
 

@@ -6,13 +6,16 @@ use tokio::sync::watch;
 
 use super::{Keeper, Problem, ROUND_EVERY, WaitingStates, due::Candidate, source::Stop};
 use crate::{
-    codec::ops::fold::{Count, Urgency, Usage, Walk},
-    domain::{BeginFold, Command, Journal, JournalId, JournalRef, Offset},
+    domain::{JournalId, JournalRef, Offset},
     env::{
         task::JoinSet,
         time::{self, Duration, Instant},
     },
     pb::{FilesSize, tend_history::Step},
+    rules::{
+        BeginFold, Command, Journal,
+        fold::{Count, Urgency, Usage, Walk},
+    },
 };
 
 /// How long one journal is read before the others have their turn.

@@ -1,4 +1,4 @@
-//! The servers' work on [histories](crate::domain::history). The leader decides what is due; every result is a replicated command.
+//! The servers' work on [histories](crate::rules::history). The leader decides what is due; every result is a replicated command.
 //!
 //! | file | job |
 //! | --- | --- |
@@ -49,11 +49,7 @@ use super::{
     status::NodeError,
 };
 use crate::{
-    codec::ops::fold::{Purpose, Rules},
-    domain::{
-        ChangeTimeline, Command, JobName, Journal, JournalId, State, TendHistory, WorkerId,
-        history::History, history::Problem,
-    },
+    domain::{JobName, JournalId, WorkerId},
     env::{
         sync::Mutex,
         task,
@@ -64,6 +60,11 @@ use crate::{
         tend_history::{Report, Step},
     },
     raft::{Group, Role, StateView},
+    rules::{
+        ChangeTimeline, Command, Journal, State, TendHistory,
+        fold::{Purpose, Rules},
+        history::{History, Problem},
+    },
 };
 
 const ROUND_EVERY: Duration = Duration::from_millis(250);

@@ -2,13 +2,14 @@
 
 use super::{Keeper, source::Stop};
 use crate::{
-    codec::ops::fold::{Count, Purpose, Rules, Source, Usage, Walk},
-    domain::{
-        Command, Journal, JournalId, Offset, TendPieces,
-        history::{NewBase, Shared},
-    },
+    domain::{JournalId, Offset},
     env::time::Instant,
     pb::tend_pieces::Step,
+    rules::{
+        Command, Journal, TendPieces,
+        fold::{Count, Purpose, Rules, Source, Usage, Walk},
+        history::{NewBase, Shared},
+    },
 };
 
 impl Keeper {

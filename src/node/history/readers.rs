@@ -6,11 +6,12 @@ use std::{
 };
 
 use crate::{
-    domain::{Journal, JournalId, Offset, State},
+    domain::{JournalId, Offset},
     env::{
         sync::Mutex,
         time::{Duration, Instant},
     },
+    rules::{Journal, State},
 };
 
 /// How long a beginning stays after a call, so that the reader can make the next one.

@@ -5,13 +5,14 @@ use super::{
     fold::{End, Fold},
 };
 use crate::{
-    codec::ops::fold::{Bounds, Extract, Source, Usage},
-    domain::{
-        ByteSize, Journal, JournalId, Offset,
-        history::{RangeSet, StoredRange},
-    },
+    domain::{ByteSize, JournalId, Offset},
     env::time::{self, Duration, Instant},
     pb,
+    rules::{
+        Journal,
+        fold::{Bounds, Extract, Source, Usage},
+        history::{RangeSet, StoredRange},
+    },
 };
 
 /// The size of the files and the hosts' free space are reported apart, so after a removal they do not add up for a moment.

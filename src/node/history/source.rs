@@ -6,11 +6,15 @@ use bytes::Bytes;
 
 use super::Keeper;
 use crate::{
-    codec::ops::fold::{Source, Unfoldable},
-    domain::{Journal, JournalId, OffsetRange, State, history::Layout},
+    domain::{JournalId, OffsetRange},
     env::{
         task,
         time::{self, Duration, Instant},
+    },
+    rules::{
+        Journal, State,
+        fold::{Source, Unfoldable},
+        history::Layout,
     },
     storage::{StorageError, state::StateStore},
 };

@@ -1,11 +1,11 @@
 //! How much free space the cluster has: as much as the majority of voters that has the most.
 
 use crate::{
-    codec::ops::fold::{Purpose, Rules},
     domain::{ByteSize, JobName},
     env::time::{Duration, Instant},
     node::{context::ActiveNode, members},
     pb::{DiskBand, DiskRoom},
+    rules::fold::{Purpose, Rules},
 };
 
 /// What a fold leaves free in any case.

@@ -1,10 +1,11 @@
 //! What clients and the status are told of a history.
 
 use crate::{
-    domain::{ByteSize, Journal, Offset, State, Worker, WorkerRef, history::History},
+    domain::{ByteSize, Offset, WorkerRef},
     node::NodeConfig,
     pb::{self, TrimCause},
     quote::quoted,
+    rules::{Journal, State, Worker, history::History},
 };
 
 /// For how long it is a finding that history was dropped for lack of space.

@@ -11,21 +11,20 @@ use proptest::{
 
 use super::source::Stored;
 use crate::{
-    codec::ops::{
-        GroupMark, OpReader, OpenGroup,
+    codec::ops::{GroupMark, OpReader, OpenGroup},
+    domain::{journal::VOLUME_JOURNAL, *},
+    pb::{
+        self, TrimCause, change_timeline::Change as Timeline, file_part::Content,
+        tend_history as tend, tend_pieces,
+    },
+    rules::*,
+    rules::{
         fold::{
             Bounds, Compactor, Count, Extract, Patch, Progress, Purpose, Rules, Source, Walk,
             tests::{any_bounds, any_op, encoded, replayed},
         },
-    },
-    domain::{
-        history::{History, StoredRange, VOLUME_JOURNAL},
+        history::{History, StoredRange},
         lease::Runner,
-        *,
-    },
-    pb::{
-        self, TrimCause, change_timeline::Change as Timeline, file_part::Content,
-        tend_history as tend, tend_pieces,
     },
     storage::state::{self, StateBatch, StateStore},
 };

@@ -8,18 +8,19 @@ use tokio::sync::watch;
 
 use super::{Keeper, ROUND_EVERY, WaitingStates, space::FREED_WITHIN};
 use crate::{
-    domain::{
-        Journal, JournalId, NodeId, Offset, State,
-        history::{
-            Generation, History, Marks, Problem,
-            plan::{self, Facts, Lack, Plan},
-        },
-    },
+    domain::{JournalId, NodeId, Offset},
     env::time::{self, Duration, Instant},
     pb::{
         self, TrimCause,
         change_timeline::Change,
         tend_history::{Step, Trim},
+    },
+    rules::{
+        Journal, State,
+        history::{
+            Generation, History, Marks, Problem,
+            plan::{self, Facts, Lack, Plan},
+        },
     },
 };
 
@@ -391,7 +392,7 @@ async fn readers(keeper: &Keeper) -> BTreeMap<u64, u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::history::Mark;
+    use crate::rules::history::Mark;
 
     #[test]
     fn marks_wait_for_the_archive() {

@@ -3,8 +3,8 @@
 
 use super::fold::{End, Fold};
 use crate::{
-    codec::ops::fold::{Bounds, Compactor, Source},
     domain::Offset,
+    rules::fold::{Bounds, Compactor, Source},
 };
 
 impl Fold {

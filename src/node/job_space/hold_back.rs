@@ -11,12 +11,13 @@ use std::{
 
 use super::{Jobs, ROUND_EVERY, refresh, weigh};
 use crate::{
-    domain::{ClusterVersion, Command, HoldBackJob, JobName},
+    domain::{ClusterVersion, JobName},
     env::time::{self, Duration},
     node::{
         context::{ActiveNode, NodeContext},
         history::Space,
     },
+    rules::{Command, HoldBackJob},
 };
 
 /// A decision takes about so many rounds to reach the writers, so their writes count in advance.
@@ -139,7 +140,7 @@ async fn propose(active: &ActiveNode, change: HoldBackJob) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::job::space::JobSpace;
+    use crate::rules::job::space::JobSpace;
 
     /// A leader that watches the last 100 bytes of spare space.
     #[derive(Default)]

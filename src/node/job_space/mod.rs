@@ -1,4 +1,4 @@
-//! Keeps jobs within their [space](crate::domain::job::space).
+//! Keeps jobs within their [space](crate::rules::job::space).
 //!
 //! Limits, and the leader's decisions to [hold a job back](hold_back), are replicated. Each server
 //! enforces them on its own append streams: it weighs the jobs in every round, and adds what it
@@ -14,10 +14,11 @@ use super::{
     tasks::all_workers,
 };
 use crate::{
-    domain::{JobName, State, job::space::JobSpace},
+    domain::JobName,
     env::{sync::Mutex, task, time::Duration},
     pb::StoredJobLimits,
     raft::StateView,
+    rules::{State, job::space::JobSpace},
 };
 
 const ROUND_EVERY: Duration = Duration::from_millis(250);

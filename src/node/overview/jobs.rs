@@ -4,12 +4,13 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use crate::{
     codec::wire::worker_to_pb,
-    domain::{
-        Checkpoint, CheckpointId, JobName, State, Worker, WorkerName, history::History,
-        job::space::JobSpace, lease::Lease, recovery_line::JobCheckpoints,
-    },
+    domain::{CheckpointId, JobName, WorkerName},
     node::{context::NodeContext, history, tasks::all_workers},
     pb,
+    rules::{
+        Checkpoint, State, Worker, history::History, job::space::JobSpace, lease::Lease,
+        recovery_line::JobCheckpoints,
+    },
 };
 
 /// Most jobs that a status names for one kind of problem.

@@ -12,10 +12,11 @@ use super::{
     status::NodeError,
 };
 use crate::{
-    domain::{Member, NodeId, State},
+    domain::NodeId,
     env::time,
     pb,
     raft::{GroupStatus, MemberProgress, Role},
+    rules::{Member, State},
 };
 
 /// A sync that has taken this long counts before it is over.

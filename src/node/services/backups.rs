@@ -9,12 +9,11 @@ use tonic::{Request, Response, Status};
 use super::{deadline, propose::decide, reads};
 use crate::{
     codec::{CodecError, wire::metadata},
-    domain::Command,
     env::{fs, task},
     node::{backup_images::HeldImage, context::NodeContext, status::NodeError},
-    pb,
-    pb::outcome::Outcome,
+    pb::{self, outcome::Outcome},
     raft::checksum,
+    rules::Command,
     storage::{StorageError, is_corrupt_read},
 };
 

@@ -20,7 +20,7 @@ use crate::{
     codec::wire::{
         checkpoint_id_from_pb, checkpoint_id_to_pb, job_from_pb, metadata::WARNING, worker_from_pb,
     },
-    domain::{CheckpointId, JobName, State, Worker, checkpoint::DISCARDED, job::Verdict},
+    domain::{CheckpointId, JobName, checkpoint::DISCARDED},
     env::time::{self, Instant},
     node::{
         context::{ActiveNode, NodeContext},
@@ -28,6 +28,7 @@ use crate::{
     },
     pb,
     raft::StateView,
+    rules::{State, Worker, job::Verdict},
 };
 
 /// How long one call waits for a line at most; a caller that wants to wait longer calls again.

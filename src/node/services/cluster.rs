@@ -9,7 +9,7 @@ use tonic::{Request, Response, Status};
 
 use super::{deadline, propose::decide};
 use crate::{
-    domain::{Command, NodeId},
+    domain::NodeId,
     env::{task, time},
     health,
     node::{
@@ -21,6 +21,7 @@ use crate::{
         succession::Succession,
     },
     pb::{self, change_members_request::Change, outcome::Outcome},
+    rules::Command,
 };
 
 /// How often gRPC's health service is updated.

@@ -4,9 +4,9 @@ use crate::{
     codec::wire::{
         checkpoint_id_to_pb, journal_to_pb, kind_to_pb, succession_to_pb, token_to_pb, worker_to_pb,
     },
-    domain::{Checkpoint, Journal, State, Worker, history::View, recovery_line::JobCheckpoints},
     node::history,
     pb,
+    rules::{Checkpoint, Journal, State, Worker, history::View, recovery_line::JobCheckpoints},
 };
 
 pub(in crate::node) fn journal_stat(state: &State, journal: &Journal) -> pb::JournalStat {

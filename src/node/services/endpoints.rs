@@ -14,7 +14,7 @@ use super::{
 use crate::{
     codec::wire::worker_endpoint_to_pb,
     domain::{
-        JobName, Rejected, State, Worker, WorkerId,
+        JobName, Rejected, WorkerId,
         limits::{
             ADDRESS_BYTES_MAX, ENDPOINT_WATCHES_MAX, MESSAGE_BYTES_MAX, NAME_BYTES_MAX,
             ROLE_BYTES_MAX, ROLES_PER_WORKER_MAX,
@@ -30,6 +30,7 @@ use crate::{
         status::NodeError,
     },
     pb,
+    rules::{State, Worker},
 };
 
 /// Most endpoints in one message.
@@ -276,7 +277,10 @@ impl Watch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::{Addresses, Command, OpenWorker, SetEndpoint};
+    use crate::{
+        domain::Addresses,
+        rules::{Command, OpenWorker, SetEndpoint},
+    };
 
     fn set(state: &mut State, worker: &str) {
         let address = ("control".to_owned(), "h:1".to_owned());

@@ -13,11 +13,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
-    codec::{
-        CodecError,
-        wire::{answers_to_pb, writer_to_pb},
-    },
-    domain::{Command, Outcome},
+    codec::{CodecError, wire::writer_to_pb},
     env::task,
     node::{
         append::Origin,
@@ -28,6 +24,7 @@ use crate::{
     },
     pb,
     raft::{ProposeError, Proposed},
+    rules::{Command, Outcome, answers_to_pb},
 };
 
 /// Most batches under way from one forwarding member; it never sends more than this.

@@ -5,13 +5,14 @@ use tonic::{Request, Status, metadata::MetadataMap};
 use super::{deadline, propose::decide_until, reads};
 use crate::{
     codec::wire::checkpoint_id_to_pb,
-    domain::{
-        ChangeJob, Command, JobName, JoinRollback, State, WorkerId,
-        job::{Refusal, Rollback},
-    },
+    domain::{JobName, WorkerId},
     node::{context::NodeContext, history, status::NodeError},
     pb::{self, change_job::Step, outcome::Outcome},
     raft::StateView,
+    rules::{
+        ChangeJob, Command, JoinRollback, State,
+        job::{Refusal, Rollback},
+    },
 };
 
 impl From<Refusal> for NodeError {

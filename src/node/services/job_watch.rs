@@ -6,9 +6,10 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::sync::watch;
 
 use crate::{
-    domain::{JobName, State},
+    domain::JobName,
     env::{sync::Mutex, task, time},
     raft::StateView,
+    rules::State,
 };
 
 /// What is followed of a job.
@@ -87,8 +88,9 @@ mod tests {
 
     use super::*;
     use crate::{
-        domain::{ClusterId, Command, Member, NodeId, OpenWorker},
+        domain::{ClusterId, NodeId},
         raft::{Group, GroupOptions, PeerIdentity, Role},
+        rules::{Command, Member, OpenWorker},
         storage::{
             gate::WriteGate,
             state::open_in_memory,

@@ -12,9 +12,9 @@ use super::{
 };
 use crate::{
     codec::wire::{checkpoint_id_to_pb, job_from_pb},
-    domain::{Command, SetMaxBytes, State, Worker},
     node::{context::NodeContext, status::NodeError},
     pb::{self, change_job::Step, outcome::Outcome},
+    rules::{Command, SetMaxBytes, State, Worker},
 };
 
 /// The service.

@@ -10,10 +10,11 @@ use crate::{
         ops::padding,
         wire::metadata::{self, Background},
     },
-    domain::{Journal, JournalRef, Offset, OffsetRange, State, history::View},
+    domain::{JournalRef, Offset, OffsetRange},
     env::task,
     node::{context::ActiveNode, status::NodeError},
     pb::{self, read_floor::Floor, read_response},
+    rules::{Journal, State, history::View},
     storage::{StorageError, state::Chunk},
 };
 

@@ -20,10 +20,7 @@ use crate::{
         CodecError,
         wire::{journal_from_pb, kind_from_pb, metadata, token_to_pb},
     },
-    domain::{
-        Command, Epoch, FencingToken, JournalId, JournalRef, Offset, OpenJournal, OpenedJournal,
-        Outcome, State, Writer,
-    },
+    domain::{Epoch, FencingToken, JournalId, JournalRef, Offset, Writer},
     env::{task, time::Instant, tls::Peer},
     node::{
         append,
@@ -33,6 +30,7 @@ use crate::{
     },
     pb::{self, append_request, append_response, read_response},
     raft::Group,
+    rules::{Command, OpenJournal, OpenedJournal, Outcome, State},
 };
 
 /// How long a stream that ends waits until its end is recorded.

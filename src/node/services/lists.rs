@@ -11,11 +11,12 @@ use tonic::Status;
 
 use crate::{
     codec::wire::{job_from_pb, worker_from_pb},
-    domain::{JobName, State, Worker, WorkerRef, limits::MESSAGE_BYTES_MAX},
+    domain::{JobName, WorkerRef, limits::MESSAGE_BYTES_MAX},
     env::{task, time::Instant},
     node::{access, status::NodeError},
     pb,
     raft::StateView,
+    rules::{State, Worker},
 };
 
 /// How long one look at the state takes, about.
@@ -211,7 +212,10 @@ impl<T: Message + 'static> List<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::{Command, OpenWorker, Rejected};
+    use crate::{
+        domain::Rejected,
+        rules::{Command, OpenWorker},
+    };
 
     fn state(workers: &[&str]) -> State {
         let mut state = State::default();

@@ -4,14 +4,15 @@ use tonic::{Request, Response, Status};
 
 use super::deadline;
 use crate::{
-    codec::{CodecError, wire::outcome_to_pb},
-    domain::Command,
+    codec::CodecError,
     env::time::{self, Instant},
     node::{
         context::{ActiveNode, NodeContext},
         status::NodeError,
     },
     pb::{self, outcome::Outcome},
+    rules::Command,
+    rules::outcome_to_pb,
 };
 
 /// The whole of a call whose request is a `$command` and whose answer is that command's `$outcome`.
@@ -20,7 +21,7 @@ macro_rules! propose {
         super::propose::decide(
             $context,
             $request,
-            $crate::domain::Command::$command,
+            $crate::rules::Command::$command,
             |outcome| match outcome {
                 $crate::pb::outcome::Outcome::$outcome(answer) => Some(answer),
                 _ => None,
@@ -63,7 +64,7 @@ pub(super) async fn decide_until<A>(
     // Boxed, or each call that awaits it would contain all of it.
     let proposed = Box::pin(active.router.propose(command, until)).await?;
     let decided = proposed.answer.map_err(NodeError::from)?;
-    if is_of_worker && decided == crate::domain::Outcome::JobUnchanged {
+    if is_of_worker && decided == crate::rules::Outcome::JobUnchanged {
         let why = "the request would destroy a savepoint that was created just now; \
                    `dos-cluster job bookmark --list` shows the savepoints";
         return Err(NodeError::Refused(why.into()).into());

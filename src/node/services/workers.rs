@@ -14,11 +14,11 @@ use super::{
 };
 use crate::{
     codec::wire::{job_from_pb, worker_from_pb},
-    domain::{ChangeLease, Command, Offset, limits::POSITIONS_MAX},
+    domain::{Offset, limits::POSITIONS_MAX},
     env::time,
     node::{context::NodeContext, history, status::NodeError},
-    pb,
-    pb::{change_timeline::Change, outcome::Outcome},
+    pb::{self, change_timeline::Change, outcome::Outcome},
+    rules::{ChangeLease, Command},
 };
 
 /// The service.
@@ -166,7 +166,7 @@ impl pb::workers_server::Workers for Workers {
         let until = deadline(request.metadata(), self.context.config.request_timeout);
         let change = ChangeLease::try_from(request.into_inner()).map_err(NodeError::from)?;
         let (worker, active) = (change.worker.clone(), self.context.active()?);
-        if change.runner.is_too_old() {
+        if crate::domain::runner::is_too_old(change.runner.id) {
             let why = "this host runs a release before 0.6.0, which these servers do not support: upgrade dos-cluster on it";
             return Err(NodeError::Refused(why.into()).into());
         }

@@ -1,9 +1,10 @@
 //! A look at every worker of the cluster, a few at a time: applying waits for each look.
 
 use crate::{
-    domain::{State, Worker, limits::WORKERS_MAX},
+    domain::limits::WORKERS_MAX,
     env::task,
     raft::StateView,
+    rules::{State, Worker},
 };
 
 /// Most workers that are looked at in one go.

@@ -5,13 +5,14 @@ use std::{sync::Arc, time::Duration};
 use futures::future::join_all;
 
 use crate::{
-    domain::{ClusterVersion, Command, Member, NodeId, RaiseVersion},
+    domain::{ClusterVersion, NodeId},
     env::{task, time::Instant},
     node::{
         Fault,
         context::{ActiveNode, NodeContext},
     },
     raft::{Group, Role},
+    rules::{Command, Member, RaiseVersion},
 };
 
 const LOOK_EVERY: Duration = Duration::from_secs(2);

@@ -1,15 +1,13 @@
 //! Reads this node's copy of one stored journal, part by part. Scrubs and repairs both do that.
 
 use crate::{
-    domain::{
-        JournalId, Offset, OffsetRange,
-        history::{RangeSet, StoredRange},
-    },
+    domain::{JournalId, Offset, OffsetRange},
     env::{
         task,
         time::{self, Duration},
     },
     raft::StateView,
+    rules::history::{RangeSet, StoredRange},
     storage::StorageError,
 };
 

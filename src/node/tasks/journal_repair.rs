@@ -16,9 +16,7 @@ use super::{
 };
 use crate::{
     codec::wire::{journal_from_pb, metadata},
-    domain::{
-        Command, JournalId, NodeId, Offset, OffsetRange, State, TendPieces, history::StoredRange,
-    },
+    domain::{JournalId, NodeId, Offset, OffsetRange},
     env::{net, task, time},
     node::{
         context::{ActiveNode, NodeContext},
@@ -28,6 +26,7 @@ use crate::{
         self, journals_client::JournalsClient, read_floor::Floor, read_response::Response,
         tend_pieces::Step,
     },
+    rules::{Command, State, TendPieces, history::StoredRange},
     storage::{StorageError, disk_failed},
 };
 

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use crate::{
-    domain::Command,
     env::{
         task,
         time::{self, Duration, Instant},
     },
     node::context::{ActiveNode, NodeContext},
+    rules::Command,
 };
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);

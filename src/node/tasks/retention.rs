@@ -4,10 +4,11 @@ use std::{sync::Arc, time::Duration};
 
 use super::all_workers;
 use crate::{
-    domain::{Command, Expire, WorkerId},
+    domain::WorkerId,
     env::{task, time::Instant},
     node::context::{ActiveNode, NodeContext},
     raft::{Role, StateView},
+    rules::{Command, Expire},
 };
 
 const LOOK_EVERY: Duration = Duration::from_secs(5);

@@ -14,7 +14,7 @@ use futures::{StreamExt, stream::FuturesUnordered};
 
 use crate::{
     codec::wire::writer_from_pb,
-    domain::{Command, FencingToken, JournalId, NodeId},
+    domain::{FencingToken, JournalId, NodeId},
     env::{
         task,
         time::{self, Instant},
@@ -22,6 +22,7 @@ use crate::{
     node::context::{ActiveNode, NodeContext},
     pb,
     raft::{Role, StateView},
+    rules::Command,
 };
 
 const ROUND_EVERY: Duration = Duration::from_secs(1);

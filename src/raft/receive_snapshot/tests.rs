@@ -4,12 +4,12 @@ use tonic::Code;
 
 use super::*;
 use crate::{
-    domain::State,
     env::fs,
     raft::{
         tests::slow_store::{SlowStore, Step},
         types::{LeaderId, LogId},
     },
+    rules::State,
     storage::state::{StateBatch, open_in_memory},
 };
 

@@ -10,9 +10,8 @@ use super::{
     *,
 };
 use crate::{
-    codec::wire::encode_command,
-    domain::Command,
     raft::{Group, PeerIdentity, types::Proposal},
+    rules::{Command, encode_command},
 };
 
 /// Node 2. The entries of these tests come from node 1.

@@ -18,10 +18,9 @@ use super::{
     *,
 };
 use crate::{
-    codec::wire::encode_command,
-    domain::Command,
     env::time,
     raft::{RaftHandle, group::config, network::Rpc, snapshot::SnapshotHandle, types::Proposal},
+    rules::{Command, encode_command},
 };
 
 type Request = AppendEntriesRequest<TypeConfig>;

@@ -9,8 +9,9 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
-    domain::{JournalId, Offset, OffsetRange, State},
+    domain::{JournalId, Offset, OffsetRange},
     env::sync::Mutex,
+    rules::State,
     storage::{
         StorageError,
         state::{Chunk, StateBatch, StateStore, open_in_memory},

@@ -9,13 +9,14 @@ use super::{
     *,
 };
 use crate::{
-    domain::{ClusterId, Command, NodeId, OpenWorker},
+    domain::{ClusterId, NodeId},
     pb::{self, raft_server::Raft as _},
     raft::{
         Group, GroupOptions, PeerIdentity, Role,
         snapshot::SnapshotHandle,
         types::{SnapshotMeta, member},
     },
+    rules::{Command, OpenWorker},
 };
 
 pub(super) fn memory(dir: &Path) -> Arc<dyn StateStore> {

@@ -10,14 +10,14 @@ use super::{
     snapshots::{apply, build, membership, memory, options, wait_until},
 };
 use crate::{
-    codec::wire::encode_command,
-    domain::{Command, Epoch, NodeId, OpenWorker},
+    domain::{Epoch, NodeId},
     env::fs,
     node::recover::StoppedNode,
     raft::{
         Group, Role, StoppedGroup, begin_alone,
         types::{Entry, Peer, Proposal, entry_to_wal},
     },
+    rules::{Command, OpenWorker, encode_command},
     storage::{DataDir, Identity, crashsafe, identity::OldData, state, wal},
 };
 

@@ -16,9 +16,9 @@ use std::{
 
 use super::{LiveVolume, Wait, Waited};
 use crate::{
-    client::volume::VolumeJournal,
     domain::Offset,
     env::time::{self, Instant},
+    volume::VolumeJournal,
 };
 
 const WINDOW_BYTES_MIN: u64 = 256 << 10;

@@ -22,12 +22,10 @@ use tokio::{runtime::Handle, sync::watch};
 
 use super::{intake::Intake, volume};
 use crate::{
-    client::{
-        ClientError, MirrorHandle,
-        volume::{Affiliation, VolumeJournal},
-    },
+    client::{ClientError, MirrorHandle},
     domain::Offset,
     env::sync::Mutex,
+    volume::{Affiliation, VolumeJournal},
 };
 pub(super) use bulk::Access;
 use bulk::BulkWriters;

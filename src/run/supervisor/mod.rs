@@ -37,15 +37,9 @@ use super::{
     status::Role,
 };
 use crate::{
-    client::{
-        ClientError,
-        history::exact_time,
-        lease::Tenure,
-        restore::RestoreOptions,
-        retry::Backoff,
-        volume::{LastTurn, LocalVolume, VolumeCopy},
-    },
+    client::{ClientError, lease::Tenure, restore::RestoreOptions, retry::Backoff},
     env::time::{self, Instant, uptime},
+    volume::{LastTurn, LocalVolume, VolumeCopy, history::exact_time},
 };
 use turn::Ended;
 

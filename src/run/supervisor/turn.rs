@@ -18,10 +18,7 @@ use super::{CHECK_EVERY, Supervisor, lapse::Lapse};
 use crate::{
     client::{
         ClientError,
-        volume::{
-            LastTurn, Promoted, VolumeCopy,
-            format::{ROOT, Tree},
-        },
+        volume::format::{ROOT, Tree},
     },
     env::{
         fs,
@@ -47,6 +44,7 @@ use crate::{
         stall::Stall,
         status::Role,
     },
+    volume::{LastTurn, Promoted, VolumeCopy},
 };
 
 /// How long a program that has failed its check gets to stop. It may well hang.

@@ -4,11 +4,7 @@ use std::{ops::ControlFlow, time::Duration};
 
 use super::{CHECK_EVERY, Supervisor, check_program};
 use crate::{
-    client::{
-        ClientError,
-        restore::mounts,
-        volume::{LocalVolume, VolumeCopy},
-    },
+    client::{ClientError, restore::mounts},
     env::time::{self, Instant},
     run::{
         Host, Run,
@@ -22,6 +18,7 @@ use crate::{
         standby::Standby,
         status::Role,
     },
+    volume::{LocalVolume, VolumeCopy},
 };
 
 /// How long a process that was just killed may keep its directory.

@@ -23,13 +23,11 @@ use super::{
 use crate::{
     client::{
         ClientError,
-        volume::{
-            VolumeJournal,
-            format::{Slot, Tree, Xattrs},
-        },
+        volume::format::{Slot, Tree, Xattrs},
     },
     codec::ops::Op,
     env::fs::{self, File},
+    volume::VolumeJournal,
 };
 
 /// Free space that new data may not take: removing files needs some for the journal.

@@ -36,13 +36,14 @@ use super::{
 };
 use crate::{
     ca::authority::BACKDATED,
-    client::{Client, Effect, history::deploys::bookmark_of},
+    client::{Client, Effect},
     console::{Context, Exit, Failure},
-    domain::{WorkerRef, lease::host_of},
+    domain::{WorkerRef, runner::host_of},
     env::{fs, time},
     health::{program::ProgramState, words::span},
     pb,
     run::env_file::EnvFile,
+    volume::history::deploys::bookmark_of,
 };
 use host::Host;
 pub(crate) use line::{HOST, RunCommand};

@@ -13,14 +13,13 @@ use super::{
     survey,
 };
 use crate::{
-    client::{
-        Client,
-        history::{deploys::bookmark_of, exact_time},
-    },
+    client::Client,
     console::{Context, Failure},
-    domain::{WorkerRef, deploys::plan::RollbackPlan},
+    domain::WorkerRef,
     pb::{self, DeployProgress as Progress, record_deploy::Step as Recorded},
+    rules::deploys::plan::RollbackPlan,
     ssh::{Targets, helper::Step, site::Site},
+    volume::history::{deploys::bookmark_of, exact_time},
 };
 
 /// What release 0.5.0 has left on each host about the version before the current one, as JSON.
@@ -295,7 +294,7 @@ pub(crate) async fn note_refusal(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::deploys::plan::NoRollback;
+    use crate::rules::deploys::plan::NoRollback;
 
     fn deploy(serial: u64, digest: u64) -> pb::Deploy {
         pb::Deploy { serial, digest }

@@ -1,6 +1,6 @@
 //! Returns a worker to an earlier version, together with the files that this version has left.
 //!
-//! [The record](crate::domain::deploys) decides what is done. The worker stays stopped until both
+//! [The record](crate::rules::deploys) decides what is done. The worker stays stopped until both
 //! the files and all units are back, so neither version ever runs on the files of the other. The
 //! servers record the rewind when they finish it, so a repeated rollback never rewinds twice.
 
@@ -16,21 +16,20 @@ use super::{
     survey,
 };
 use crate::{
-    client::{
-        Client, Effect,
-        history::{When, exact_time},
-    },
+    client::{Client, Effect},
     console::{Context, Exit, Failure, output::whoami},
-    domain::{ControlProgram, WorkerRef, deploys::plan::RollbackPlan, limits::UNDOS_MAX},
+    domain::{WorkerRef, limits::UNDOS_MAX},
     env::time::Duration,
     pb::{self, record_deploy::Step as Recorded},
     quote::argument,
+    rules::{ControlProgram, deploys::plan::RollbackPlan},
     ssh::{
         Plan, Targets,
         checks::{self, Problems},
         helper::Step,
         site::Site,
     },
+    volume::history::{When, exact_time},
 };
 
 const COMMAND: &str = "dos-cluster deploy --rollback";
@@ -349,7 +348,10 @@ impl Rollback {
             by: whoami(COMMAND),
             at_unix_ms: 0,
         };
-        Ok(self.client.control_program(control, "roll back").await?)
+        Ok(self
+            .client
+            .control_program(&self.service.worker, control.into(), "roll back")
+            .await?)
     }
 }
 

@@ -6,13 +6,12 @@ use bytes::Bytes;
 
 use super::GROUP;
 use crate::{
-    codec::{
+    domain::{JournalId, Offset},
+    rules::{
+        State, StoreChange,
+        history::{Item, RangeSet, StoredRange},
         key::{Key, MetaItem},
         value,
-    },
-    domain::{
-        JournalId, Offset, State, StoreChange,
-        history::{Item, RangeSet, StoredRange},
     },
     storage::wal::{LogId, PayloadPlace, Wal},
 };

@@ -33,7 +33,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::StorageError;
-use crate::domain::{GroupId, JournalId, Offset, OffsetRange, State};
+use crate::{
+    domain::{GroupId, JournalId, Offset, OffsetRange},
+    rules::State,
+};
 
 pub use batch::StateBatch;
 pub use quarantine::Corruption;

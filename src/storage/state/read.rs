@@ -9,18 +9,16 @@ use super::{
     batch::{Entry, chunk_key},
 };
 use crate::{
-    codec::{
-        CodecError,
-        key::{Key, MetaItem},
-        value,
-    },
-    domain::{
-        Checkpoint, JobId, JobName, JobRecord, Journal, JournalId, Member, Offset, OffsetRange,
-        State, Worker, WorkerId,
+    codec::CodecError,
+    domain::{JobId, JobName, JournalId, Offset, OffsetRange, WorkerId},
+    rules::{
+        Checkpoint, JobRecord, Journal, Member, State, Worker,
         history::{HistoryRecord, Item, RangeSet, StoredRange},
         job::Recovery,
+        key::{Key, MetaItem},
         lease::Lease,
         state::{ClusterRecord, Counters},
+        value,
     },
 };
 
@@ -426,8 +424,8 @@ impl Loader {
 mod tests {
     use super::*;
     use crate::{
-        domain::{ChangeLease, Command, RecordBackup, RevokeCertificate, lease::Runner},
         pb::change_lease::Action,
+        rules::{ChangeLease, Command, RecordBackup, RevokeCertificate, lease::Runner},
         storage::state::StateBatch,
     };
 

@@ -221,7 +221,7 @@ async fn run(
 mod tests {
     use super::*;
     use crate::{
-        domain::State,
+        rules::State,
         storage::{state::open_in_memory, wal::WalOptions},
     };
     use bytes::Bytes;

@@ -9,8 +9,9 @@ use crate::{
         Error,
         archive::{Archive, Fallback, Found, Search, chain::ChainId, format::Mark},
     },
-    client::history::{When, exact_time},
-    domain::{ClusterId, history::SECOND_MS, job::PartialRewind},
+    domain::ClusterId,
+    rules::{history::SECOND_MS, job::PartialRewind},
+    volume::history::{When, exact_time},
 };
 
 /// Beyond the interval, a cut may cost the rest of a second and the time of an upload.

@@ -11,9 +11,9 @@ use crate::{
         },
         s3::Folder,
     },
-    client::history::{SKEW_MS_MAX, exact_time},
     domain::ClusterId,
     env::time,
+    volume::history::{SKEW_MS_MAX, exact_time},
 };
 
 const WRONG_DATES: &str = "the servers' clocks disagreed then";

@@ -8,9 +8,9 @@ use prost::Message;
 
 use crate::{
     backup::archive::format::{Gap, NUMBER_END, PART_BYTES, numbers},
-    codec::value,
-    domain::{Epoch, Journal, Offset, Retention, Writer, job::JobExport},
+    domain::{Epoch, Offset, Retention, Writer},
     pb,
+    rules::{Journal, job::JobExport, value},
 };
 
 pub(in crate::backup::archive) const MANIFEST_BYTES_MAX: u64 = 256 << 20;

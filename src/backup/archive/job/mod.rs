@@ -23,10 +23,8 @@ use super::{
 };
 use crate::{
     backup::{Error, Unreadable, error::Flaw, s3::Folder, workers::WorkerRow},
-    domain::{
-        CheckpointId, ClusterId, JobName, Journal, JournalId, Offset, State, WorkerRef,
-        job::JobExport,
-    },
+    domain::{CheckpointId, ClusterId, JobName, JournalId, Offset, WorkerRef},
+    rules::{Journal, State, job::JobExport},
 };
 pub(crate) use cut::{Cuts, second_before};
 use manifest::{MANIFEST_BYTES_MAX, Manifest, ManifestName, Part};

@@ -19,8 +19,8 @@ use crate::{
         },
         s3::{Condition, Folder, Keep, Object},
     },
-    client::history::SKEW_MS_MAX,
     domain::{ClusterId, Offset},
+    volume::history::SKEW_MS_MAX,
 };
 
 /// What the thinning of a chain depends on beside its objects.

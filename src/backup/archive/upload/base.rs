@@ -17,7 +17,8 @@ use crate::{
         s3::Folder,
     },
     codec::ops::OpenGroup,
-    domain::{Journal, Offset, State, history::StoredRange},
+    domain::Offset,
+    rules::{Journal, State, history::StoredRange},
 };
 
 /// Whole records, by the place where the servers store them.

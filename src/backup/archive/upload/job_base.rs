@@ -11,8 +11,8 @@ use tokio::sync::{Notify, oneshot};
 use super::{JoinSet, Shared, job_parts::split, transfer::Stop};
 use crate::{
     backup::archive::job::{JobChain, manifest::Part},
-    domain::Journal,
     node::Reading,
+    rules::Journal,
 };
 
 /// Leaves turns for the parts that a manifest waits for.

@@ -22,9 +22,10 @@ use crate::{
         },
         s3::Folder,
     },
-    domain::{Journal, JournalId, Offset, job::JobExport},
+    domain::{JournalId, Offset},
     env::task,
     node::Reading,
+    rules::{Journal, job::JobExport},
 };
 
 /// Smaller parts at a journal's end are merged with new bytes, which keeps manifests short.

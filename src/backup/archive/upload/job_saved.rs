@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 use super::{Shared, job_parts::Uploaded, transfer::Stop};
 use crate::{
     backup::archive::{format::PART_BYTES, job::manifest::stored_ranges},
-    domain::{Journal, Offset},
+    domain::Offset,
+    rules::Journal,
 };
 
 /// The most that a manifest waits for in order to make a saved state smaller.

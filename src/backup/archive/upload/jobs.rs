@@ -12,9 +12,10 @@ use tokio::sync::watch;
 use super::{JoinSet, NAMED_MAX, Shared, job_uploader::JobUploader};
 use crate::{
     backup::archive::job::manifest::{Manifest, ManifestName, VolumeEnd},
-    domain::{Epoch, JobName, State, Writer},
+    domain::{Epoch, JobName, Writer},
     env::{sync::Mutex, task, time::Instant},
     pb,
+    rules::State,
 };
 
 /// So many jobs are looked at before other tasks get a turn.

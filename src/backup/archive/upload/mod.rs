@@ -42,7 +42,7 @@ use super::{
 };
 use crate::{
     backup::{Error, Key, Kind, Location, Place},
-    client::{Client, history::exact_time},
+    client::Client,
     console::Failure,
     domain::JournalId,
     env::{
@@ -52,6 +52,7 @@ use crate::{
     },
     node::{ArchiveFeed, NodeConfig, Stamp, Volumes},
     pb,
+    volume::history::exact_time,
 };
 use prefix::{Findings, Survey};
 use progress::Progress;

@@ -16,13 +16,14 @@ use crate::{
         },
         s3::Folder,
     },
-    client::volume::EPOCH_SHIFT,
     codec::ops::OpenGroup,
-    domain::{
-        Epoch, Journal, Offset, State,
+    domain::{Epoch, Offset},
+    node::Stamp,
+    rules::{
+        Journal, State,
         history::{self, History},
     },
-    node::Stamp,
+    volume::EPOCH_SHIFT,
 };
 
 /// This many of the last bytes identify a chain's end.

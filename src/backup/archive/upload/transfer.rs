@@ -20,7 +20,8 @@ use crate::{
     },
     codec::ops::OpenGroup,
     console::Failure,
-    domain::{Journal, Offset},
+    domain::Offset,
+    rules::Journal,
 };
 
 /// A backlog and a base are cut into units of about this length.

@@ -21,13 +21,14 @@ use crate::{
         },
     },
     console::Failure,
-    domain::{Journal, JournalId, Offset, State, history::History},
+    domain::{JournalId, Offset},
     env::{
         sync::Mutex,
         task::{JoinError, JoinSet},
         time::{self, Duration, Instant},
     },
     node::Stamp,
+    rules::{Journal, State, history::History},
 };
 
 /// This many new bytes are uploaded without waiting for the interval.

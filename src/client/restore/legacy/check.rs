@@ -14,7 +14,7 @@ use crate::{
     codec::evlog::Event,
     domain::{
         CheckpointId, JournalName,
-        legacy::{INITIALIZER, scan::CheckpointIds},
+        legacy::{CheckpointIds, INITIALIZER},
     },
     env::fs,
 };

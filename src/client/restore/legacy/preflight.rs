@@ -18,7 +18,7 @@ use crate::{
     codec::wire,
     domain::{
         CheckpointId, Offset, RestorePoint, WorkerRef,
-        legacy::{INITIALIZER, scan::CheckpointIds},
+        legacy::{CheckpointIds, INITIALIZER},
     },
 };
 

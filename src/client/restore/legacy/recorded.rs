@@ -9,7 +9,7 @@ use crate::{
         evlog::{Event, EventReader},
         ops::{Op, OpReader, Record},
     },
-    domain::{JournalRef, Offset, WorkerRef, legacy::scan::CheckpointIds},
+    domain::{JournalRef, Offset, WorkerRef, legacy::CheckpointIds},
     pb,
 };
 

@@ -161,7 +161,7 @@ impl Native {
     }
 
     /// Makes the files a directory that a worker can open. With `in_use`, they need no sync.
-    pub(super) fn add_journals(
+    pub(crate) fn add_journals(
         &self,
         options: &RestoreOptions,
         staging: &Staging,

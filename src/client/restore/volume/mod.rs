@@ -5,12 +5,8 @@
 //! fed      takes the journal from an archive       dry_replay   writes only the tables
 //! ```
 
-#[cfg(feature = "cli")]
 pub(super) mod dry_replay;
-#[cfg(feature = "cli")]
 pub(super) mod fed;
-#[cfg(feature = "cli")]
-pub(in crate::client) mod host;
 pub(super) mod stream;
 
 use std::{io::ErrorKind, path::PathBuf};
@@ -34,7 +30,7 @@ use crate::{
 
 #[derive(Debug)]
 pub(super) struct Volume {
-    pub(super) native: Native,
+    pub(crate) native: Native,
     /// The paths that a copy is limited to, if any.
     pub(super) only: Vec<PathBuf>,
 }
@@ -89,7 +85,6 @@ impl Volume {
             padding: folds.get(name).copied().unwrap_or_default(),
             tail: *tail,
         });
-        #[cfg(feature = "cli")]
         if let Some(source) = source.as_ref().filter(|_| !self.only.is_empty()) {
             staging.clear()?;
             let part = crate::client::volume::PartialCopy {

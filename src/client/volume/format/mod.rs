@@ -28,7 +28,6 @@ pub(crate) use plain_xattrs::Dropped;
 pub(crate) use slots::Slot;
 pub(crate) use slots::body as slot_body;
 pub(crate) use slots::{Inode, Name};
-#[cfg(feature = "cli")]
 pub(crate) use slots::{check_range, leaves_valid_slot};
 pub(crate) use tree::Tree;
 pub(crate) use xattrs::Xattrs;
@@ -40,13 +39,13 @@ use crate::{
 };
 
 /// The name of a volume's journal, by which a volume is recognised.
-pub(crate) const JOURNAL: &str = crate::domain::history::VOLUME_JOURNAL;
+pub(crate) const JOURNAL: &str = crate::domain::journal::VOLUME_JOURNAL;
 /// What `run` keeps below its mount, and locks.
 pub(crate) const RUN_DIR: &str = ".dos";
 /// The volume in that.
 pub(crate) const VOLUME_DIR: &str = "store";
 pub(crate) const DATA_DIR: &str = "data";
-pub(crate) const FORMAT_FILE: &str = crate::domain::history::FORMAT_FILE;
+pub(crate) const FORMAT_FILE: &str = crate::domain::journal::FORMAT_FILE;
 const FORMAT_BYTES_MAX: usize = 4096;
 /// All files of a volume but those in [`DATA_DIR`].
 pub(crate) const TABLE_FILES: [&str; 3] = [FORMAT_FILE, Inode::FILE, Name::FILE];

@@ -144,7 +144,7 @@ impl Name {
 }
 
 impl Slot for Name {
-    const FILE: &str = crate::domain::history::NAMES_FILE;
+    const FILE: &str = crate::domain::journal::NAMES_FILE;
     const BYTES: usize = 512;
 
     fn decode(mut body: &[u8]) -> Option<Self> {
@@ -242,7 +242,6 @@ pub(crate) fn check_range(
 }
 
 /// Whether a write to a table would leave its first slot with the right checksum.
-#[cfg(feature = "cli")]
 pub(crate) fn leaves_valid_slot(volume: &Path, op: &Op) -> io::Result<bool> {
     let tables = [(Inode::FILE, Inode::BYTES), (Name::FILE, Name::BYTES)];
     let table = tables.into_iter().find(|it| op.path() == it.0);

@@ -4,13 +4,14 @@ use std::{cmp::Reverse, collections::BTreeSet};
 
 use super::html::{Html, all, badge, grouped, html, or_dash, size, table};
 use crate::{
-    domain::{JobName, Worker, history::History, lease::Lease},
+    domain::JobName,
     health::{
         program::{ProgramState, ports},
         words::{listed, span},
     },
     node::overview::{Aged, JobSummary, WorkerSummary},
     pb,
+    rules::{Worker, history::History, lease::Lease},
 };
 
 const ROWS_MAX: usize = 25;

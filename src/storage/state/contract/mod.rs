@@ -17,14 +17,19 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 
 use super::*;
-use crate::domain::{
-    Append, AppendBatch, CheckpointId, Command, CommitCheckpoint, Epoch, FoldJournal, JournalKind,
-    Member, NodeId, OpenJournal, OpenWorker, Outcome, RestorePoint, StoreChange, Takeover,
-    Truncate, WorkerRef, limits::PADDING_BYTES_MIN,
-};
 use crate::env::fs;
 use crate::storage::WriteGate;
 use crate::storage::wal::{LogEntry, LogId, Wal, WalOptions};
+use crate::{
+    domain::{
+        CheckpointId, Epoch, JournalKind, NodeId, RestorePoint, WorkerRef,
+        limits::PADDING_BYTES_MIN,
+    },
+    rules::{
+        Append, AppendBatch, Command, CommitCheckpoint, FoldJournal, Member, OpenJournal,
+        OpenWorker, Outcome, StoreChange, Takeover, Truncate,
+    },
+};
 
 type Opened = Result<Box<dyn StateStore>, StorageError>;
 

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::engine::{DBRawIterator, Error, Snapshot};
 use super::place::Place;
 use crate::codec::CodecError;
-use crate::codec::value::FRAME_BYTES;
+use crate::rules::value::FRAME_BYTES;
 
 /// A chunk's value.
 #[derive(Debug)]

@@ -23,11 +23,14 @@ use super::segments::{NotRead, Segments};
 use super::usage::{Counts, Usage};
 use super::{RocksOptions, blob_files};
 use crate::codec::CodecError;
-use crate::codec::key::{Key, KeyKind, MetaItem};
-use crate::codec::value;
-use crate::domain::{JournalId, Offset, State, history::StoredRange};
 use crate::env::fs;
+use crate::rules::key::{Key, KeyKind, MetaItem};
+use crate::rules::value;
 use crate::storage::StorageError;
+use crate::{
+    domain::{JournalId, Offset},
+    rules::{State, history::StoredRange},
+};
 
 /// From this many chunks on a cut is one range deletion, which is short to write but slows every later read of the
 /// column family until it is compacted away.

@@ -11,8 +11,8 @@ use std::sync::{Arc, RwLock, RwLockReadGuard};
 use bytes::{Buf, Bytes};
 
 use super::RocksOptions;
-use crate::codec::value;
 use crate::env::fs;
+use crate::rules::value;
 use crate::storage::{StorageError, crashsafe};
 
 /// The database's only file, named like one of RocksDB's tables.

@@ -14,7 +14,7 @@ use super::place::Place;
 use super::spans::Span;
 use super::store::RocksStore;
 use super::usage::{Counts, Usage};
-use crate::codec::key::{Key, MetaItem};
+use crate::rules::key::{Key, MetaItem};
 use crate::storage::StorageError;
 
 /// A store that got less since its last snapshot has time to free all that it can.

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use crate::{
-    codec::value,
     env::fs,
+    rules::value,
     storage::{StorageError, crashsafe},
 };
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::codec::{CodecError, value};
+use crate::{codec::CodecError, rules::value};
 
 /// A [`value::Place`], possibly of a chunk that was cut while it could not be read.
 ///

@@ -13,10 +13,10 @@ use super::segments::segment_of;
 use super::store::RocksStore;
 use super::usage::Usage;
 use super::walk::{FIRST, LAST, Position, after};
-use crate::codec::key::Key;
-use crate::codec::value;
 use crate::domain::{JournalId, Offset, OffsetRange};
 use crate::env::fs;
+use crate::rules::key::Key;
+use crate::rules::value;
 use crate::storage::StorageError;
 
 /// How far to go on from a chunk whose blob is damaged: RocksDB does not say where it ends.

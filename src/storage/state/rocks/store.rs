@@ -17,9 +17,12 @@ use super::layout::{database_path, forget_damage, left_overs, read_pointer, writ
 use super::usage::{Counts, Usage};
 use super::walk::{Position, after};
 use super::waste;
-use crate::domain::{JournalId, Offset, OffsetRange, State};
 use crate::env::fs;
 use crate::storage::{StorageError, crashsafe, is_corrupt_read};
+use crate::{
+    domain::{JournalId, Offset, OffsetRange},
+    rules::State,
+};
 
 /// A chunk of this size that cannot stay in the log goes into a segment without being staged.
 const OWN_CHUNK_BYTES_MIN: usize = 4 << 10;

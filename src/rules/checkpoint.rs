@@ -1,0 +1,28 @@
+//! A worker's checkpoint: the point up to which its journals belong together.
+
+use std::collections::BTreeMap;
+
+use crate::domain::{CheckpointId, JournalId, Offset};
+
+/// A durable checkpoint of one worker.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Checkpoint {
+    /// Its id.
+    pub id: CheckpointId,
+    /// The end, in each journal, of the bytes that it covers. A journal that is missing here is covered up to 0.
+    pub offsets: BTreeMap<JournalId, Offset>,
+    /// The log index that committed it: any member that has applied this index can serve the checkpoint.
+    pub log_index: u64,
+    /// The proposer's wall clock, in milliseconds since 1970: for people, and for the job's [`Retention`](crate::domain::Retention).
+    pub at_unix_ms: u64,
+    /// Whether it was recognised in a legacy worker's journals, and not committed by a call.
+    pub found: bool,
+}
+
+impl Checkpoint {
+    /// The end of the bytes that it covers in a journal.
+    #[must_use]
+    pub fn covered(&self, journal: JournalId) -> Offset {
+        self.offsets.get(&journal).copied().unwrap_or_default()
+    }
+}

@@ -1,0 +1,148 @@
+//! The workers that the last rollback has fenced.
+//!
+//! A record counts only while its worker has the recorded epoch. So any other takeover and a removal
+//! end the record without touching it.
+
+use super::{Refusal, has};
+use crate::{
+    domain::{CheckpointId, Epoch, JobName, WorkerId, WorkerName, wire::message},
+    pb,
+    rules::{State, StoreChange, Worker},
+};
+
+/// A worker that has written nothing since the job's last rollback.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct FencedWorker {
+    name: WorkerName,
+    /// The epoch that the rollback, or a restore for that rollback, has given the worker.
+    epoch: Epoch,
+    /// The oldest epoch that only rollbacks have ended. `None`: the worker has a successor.
+    rolled_back_from: Option<Epoch>,
+}
+
+impl State {
+    fn fenced_by_rollback(&self, worker: &Worker) -> Option<&FencedWorker> {
+        let fenced = &self.recovery(&worker.name.job).fenced;
+        let place = fenced.binary_search_by(|it| it.name.cmp(&worker.name.worker));
+        Some(&fenced[place.ok()?]).filter(|it| it.epoch == worker.epoch)
+    }
+
+    /// The oldest epoch of a worker that only rollbacks have ended. No process has replaced an
+    /// instance with that epoch or a later one, so such an instance may resume.
+    pub(crate) fn rolled_back_from(&self, worker: &Worker) -> Option<Epoch> {
+        self.fenced_by_rollback(worker)?.rolled_back_from
+    }
+
+    /// Whether the job's rollback has returned a worker to this checkpoint, and left it there.
+    pub(in crate::rules) fn is_rolled_back_to(&self, worker: &Worker, id: CheckpointId) -> bool {
+        let mut rollback = self.recovery(&worker.name.job).rollback.iter();
+        rollback.any(|it| it.checkpoint == Some(id) && has(&it.workers, worker.id))
+            && self.fenced_by_rollback(worker).is_some()
+    }
+
+    /// Lets `fence` raise the epochs of these workers, and records that a rollback has done so.
+    /// The worker `asker` has requested the rollback, because a new instance of it is starting.
+    pub(super) fn record_fenced(
+        &mut self,
+        job: &JobName,
+        (workers, asker): (Vec<WorkerId>, Option<&str>),
+        changes: &mut Vec<StoreChange>,
+        fence: impl FnOnce(&mut Self, &mut Vec<StoreChange>),
+    ) {
+        let from = |id: WorkerId| {
+            let worker = &self.workers[&id];
+            let from = self.rolled_back_from(worker).unwrap_or(worker.epoch);
+            (
+                id,
+                (Some(worker.name.worker.as_str()) != asker).then_some(from),
+            )
+        };
+        let before: Vec<_> = workers.into_iter().map(from).collect();
+
+        fence(self, changes);
+        if !self.records_rollbacks() {
+            return;
+        }
+
+        let record = |(id, rolled_back_from): (WorkerId, _)| FencedWorker {
+            name: self.workers[&id].name.worker.clone(),
+            epoch: self.workers[&id].epoch,
+            rolled_back_from,
+        };
+        let mut fenced: Vec<_> = before.into_iter().map(record).collect();
+        fenced.sort_by(|a, b| a.name.cmp(&b.name));
+        self.change_recovery(job, changes, |it| it.fenced = fenced);
+    }
+
+    /// Notes that a worker was restored for the last rollback. That restore may be repeated
+    /// until a worker of the job writes.
+    pub(in crate::rules) fn note_joined(&mut self, id: WorkerId, changes: &mut Vec<StoreChange>) {
+        let (name, epoch) = (self.workers[&id].name.clone(), self.workers[&id].epoch);
+        self.change_recovery(&name.job, changes, |recovery| {
+            let mut fenced = recovery.fenced.iter_mut();
+            if let Some(it) = fenced.find(|it| it.name == name.worker) {
+                (it.epoch, it.rolled_back_from) = (epoch, None);
+            }
+        });
+    }
+
+    /// Notes that a worker has opened a journal or made a checkpoint.
+    pub(in crate::rules) fn note_writing(&mut self, id: WorkerId, changes: &mut Vec<StoreChange>) {
+        let worker = &self.workers[&id];
+        if self.fenced_by_rollback(worker).is_some() {
+            let name = worker.name.clone();
+            self.change_recovery(&name.job, changes, |recovery| {
+                recovery.fenced.retain(|it| it.name != name.worker);
+            });
+        }
+    }
+
+    /// Whether one of these workers has written since the rollback, in a job of dependent workers.
+    fn has_resumed_worker(&self, job: &JobName, workers: &[WorkerId]) -> bool {
+        let mut workers = workers.iter().filter_map(|it| self.workers.get(it));
+        self.needs_consent()
+            && !self.recovery(job).is_independent
+            && workers.any(|it| self.fenced_by_rollback(it).is_none())
+    }
+
+    /// Refuses the restore of a worker for a rollback, if that rollback is over for the worker.
+    pub(crate) fn check_join(&self, worker: &Worker, rollback_epoch: u64) -> Result<(), Refusal> {
+        let (name, job) = (&worker.name, &worker.name.job);
+        let why = match &self.recovery(job).rollback {
+            None => format!("job {job} has had no rollback"),
+            Some(last) if last.rollback_epoch != rollback_epoch => format!(
+                "the last rollback of job {job} is {}, not {rollback_epoch}",
+                last.rollback_epoch
+            ),
+            Some(last) if !has(&last.workers, worker.id) => {
+                format!("{name} is not among the workers of rollback {rollback_epoch}")
+            }
+            Some(last) => {
+                // A rollback by release 0.5.0 has recorded only who is waiting.
+                let is_waiting = has(&last.waiting, worker.id) && worker.is_in_roster();
+                if is_waiting {
+                    return Ok(());
+                } else if self.fenced_by_rollback(worker).is_none() {
+                    format!(
+                        "rollback {rollback_epoch} is over for worker {name}, which has since \
+                         resumed or been fenced"
+                    )
+                } else if self.has_resumed_worker(job, &last.workers) {
+                    format!(
+                        "rollback {rollback_epoch} is over for worker {name}: it was already \
+                         restored, and the workers that have resumed may have its results"
+                    )
+                } else {
+                    return Ok(());
+                }
+            }
+        };
+        Err(Refusal::Other(format!(
+            "{why}. Nothing was changed. If this host is to run the worker, begin again with \
+             `dos-cluster job rollback {job} --worker {}`",
+            name.worker
+        )))
+    }
+}
+
+message! { FencedWorker = pb::StoredFencedWorker { name, epoch, rolled_back_from } }

@@ -1,0 +1,274 @@
+//! The lease of a worker: which `dos-cluster run` may run its program, and which ones stand by.
+//!
+//! No server's clock decides about it. A holder counts from the moment that it sent a renewal; a successor waits until it has seen
+//! one [`Lease::revision`] for longer than [`Runner::lease_ms`].
+
+use super::{State, Worker};
+use crate::{
+    domain::{
+        Epoch, WorkerId,
+        wire::{Field, Wire, message},
+    },
+    pb,
+};
+
+/// A standby or an offer that was not reported for this long is not listed any more.
+const STANDBY_SILENCE_MS_MAX: u64 = 15_000;
+
+/// One `dos-cluster run` process.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Runner {
+    /// A random number, with [a mark](crate::domain::runner::marked_id).
+    pub(crate) id: u64,
+    /// Its host and process, for people.
+    pub(crate) host: String,
+    /// How long a renewal counts.
+    pub(crate) lease_ms: u64,
+    /// Whether it has `--standby`.
+    pub(crate) guarded: bool,
+    /// Of a standby: whether its copy follows the journal's end.
+    pub(crate) caught_up: bool,
+    /// When it last reported, in milliseconds since 1970; for people.
+    pub(crate) seen_unix_ms: u64,
+    /// When a renewal runs out, by the runner's own clock. It only orders that runner's renewals.
+    pub(crate) until_ms: u64,
+    /// Whether its own takeovers carry a [`Consent`](crate::domain::Consent). Those of 0.6.0 do not.
+    pub(crate) sends_consent: bool,
+    /// Whether its program is frozen or killed when the lease runs out. Release 0.6.0 does not say, and a lease records it only from
+    /// [`ClusterVersion::CONSENT`](crate::domain::ClusterVersion::CONSENT) on.
+    pub(crate) halts: Option<bool>,
+}
+
+/// A worker has one from its first `run` on.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Lease {
+    /// `None`: it was released.
+    pub(crate) holder: Option<Runner>,
+    /// The log index at which it was last acquired, renewed or released.
+    pub(crate) revision: u64,
+    pub(crate) standbys: Vec<Runner>,
+    pub(crate) copies: Option<pb::Copies>,
+    pub(crate) control: Option<pb::Control>,
+    pub(crate) repairs: Vec<pb::RepairStat>,
+    pub(crate) deploys: Option<pb::Deploys>,
+    pub(crate) usage: Option<pb::FileUsage>,
+}
+
+impl Lease {
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.control.as_ref().is_some_and(|it| it.stopped)
+    }
+
+    /// Whether a host has lately renewed it. This compares two clocks, so it must not decide who
+    /// may run the program.
+    pub(crate) fn is_renewed(&self, now_unix_ms: u64) -> bool {
+        let is_recent = |it: &Runner| now_unix_ms.saturating_sub(it.seen_unix_ms) < it.lease_ms;
+        self.holder.as_ref().is_some_and(is_recent)
+    }
+
+    /// Drops the standbys, the repairs and the offer of hosts that have stopped reporting.
+    pub(crate) fn drop_silent(&mut self, now_unix_ms: u64) {
+        let since = now_unix_ms.saturating_sub(STANDBY_SILENCE_MS_MAX);
+        self.standbys.retain(|it| it.seen_unix_ms >= since);
+        self.repairs.retain(|it| it.at_unix_ms >= since);
+        if let Some(copies) = self.copies.as_mut().filter(|it| it.offered_unix_ms < since) {
+            copies.offer = None;
+        }
+    }
+
+    /// Whether its program runs without the standby that it once had.
+    pub(crate) fn has_lost_standby(&self, now_unix_ms: u64) -> bool {
+        let since = now_unix_ms.saturating_sub(STANDBY_SILENCE_MS_MAX);
+        self.holder.is_some()
+            && self.copies.as_ref().is_some_and(|it| it.expects_standby)
+            && !self
+                .standbys
+                .iter()
+                .any(|it| it.caught_up && it.seen_unix_ms >= since)
+    }
+}
+
+impl Lease {
+    /// Whether the program of this epoch serves without having used a file.
+    pub(crate) fn has_unused_files(&self, epoch: Epoch) -> bool {
+        self.usage
+            .is_some_and(|it| it.epoch == epoch.0 && !it.is_used)
+    }
+
+    /// How a live host differs from the current deploy, if one does. An outdated one comes first.
+    pub(crate) fn differing_host(&self, now_unix_ms: u64) -> Option<String> {
+        let deploys = self.deploys.as_ref()?;
+        let current = deploys.current?;
+        let since = now_unix_ms.saturating_sub(STANDBY_SILENCE_MS_MAX);
+        let has_noted = |it: &&Runner| deploys.of(it.id).serial > 0;
+        if let Some(holder) = self
+            .holder
+            .as_ref()
+            .filter(has_noted)
+            .filter(|it| self.is_outdated(it))
+        {
+            return Some(format!(
+                "{} runs the program, but not from the current deploy",
+                holder.host
+            ));
+        }
+        let differs =
+            |it: &&Runner| it.seen_unix_ms >= since && deploys.of(it.id).digest != current.digest;
+        let standby = self
+            .standbys
+            .iter()
+            .filter(differs)
+            .max_by_key(|it| self.is_outdated(it))?;
+        let how = match self.is_outdated(standby) {
+            true => "has missed a deploy, so it does not take over",
+            false => "has a later deploy than the running program",
+        };
+        Some(format!("{} {how}", standby.host))
+    }
+
+    /// The last failure of its program, if more than one program has failed since one was stable, and that is less than an hour ago.
+    pub(crate) fn repeated_failure(&self, now_unix_ms: u64) -> Option<&pb::ProgramFailure> {
+        let failure = self
+            .copies
+            .as_ref()?
+            .failure
+            .as_ref()
+            .filter(|_| !self.is_stopped())?;
+        (failure.count > 1 && now_unix_ms.saturating_sub(failure.at_unix_ms) < 3_600_000)
+            .then_some(failure)
+    }
+}
+
+impl pb::Lease {
+    /// What the present holder has reported of its program.
+    pub(crate) fn program(&self) -> Option<&pb::ProgramState> {
+        let program = self.copies.as_ref()?.program.as_ref()?;
+        (self.holder.as_ref()?.id == program.runner).then_some(program)
+    }
+
+    /// Whether the holder has last reported that its program serves.
+    pub(crate) fn serves(&self) -> bool {
+        self.program()
+            .is_some_and(|it| it.stage() >= pb::ProgramStage::Serving)
+    }
+
+    /// The holder, unless its lease has run out by this clock. That is good enough for people, and for nothing else.
+    pub(crate) fn live_holder(&self, now_unix_ms: u64) -> Option<&pb::Runner> {
+        self.holder
+            .as_ref()
+            .filter(|it| it.seen_unix_ms.saturating_add(it.lease_ms) >= now_unix_ms)
+    }
+
+    /// Whether a standby has missed a deploy, and so does not take over.
+    pub(crate) fn is_outdated(&self, standby: &pb::Runner) -> bool {
+        self.deploys
+            .as_ref()
+            .is_some_and(|it| it.outdates(it.of(standby.id)))
+    }
+
+    /// Who has stopped the worker, if it is stopped.
+    pub(crate) fn stop(&self) -> Option<&pb::Control> {
+        self.control.as_ref().filter(|it| it.stopped)
+    }
+
+    pub(crate) fn switchover(&self) -> Option<pb::Switchover> {
+        self.copies.as_ref()?.switchover
+    }
+}
+
+impl pb::Runner {
+    /// Whether its program is known to keep running after the lease has run out.
+    pub(crate) fn outlives_lease(&self) -> bool {
+        self.halts == Some(false)
+    }
+}
+
+impl pb::CopyPosition {
+    pub(crate) fn is_newer_than(self, other: Self) -> bool {
+        (self.epoch, self.end, self.is_complete) > (other.epoch, other.end, other.is_complete)
+    }
+
+    /// Whether this state has every acknowledged change of `other`. Epochs say that only within one cluster.
+    pub(crate) fn covers(self, other: Self) -> bool {
+        Epoch(self.epoch).era() == Epoch(other.epoch).era()
+            && (self.epoch > other.epoch
+                || self.epoch == other.epoch && (self.is_complete || self.end >= other.end))
+    }
+}
+
+impl State {
+    /// The lease of a worker of `run`.
+    pub(crate) fn lease(&self, worker: WorkerId) -> Option<&Lease> {
+        self.leases.get(&worker)
+    }
+
+    /// Why a call must not propose this command: it is meant for other workers, and would destroy the files of one of `run`.
+    ///
+    /// This is no [`Rejected`](crate::domain::Rejected), because all releases must apply a command alike, and because a host of an earlier
+    /// release would upload its files after a rejected fold.
+    pub(crate) fn harm_to_run(&self, command: &super::Command) -> Option<String> {
+        use super::Command;
+        use crate::domain::{RestorePoint, journal::VOLUME_JOURNAL};
+        const NEVER_CUT: &str = "a worker of `dos-cluster run` is never truncated; `restore --copy --at` gives its earlier files, and `worker rewind` restarts the program on them";
+        const ONE_JOURNAL: &str = "a worker of `dos-cluster run` has no other journal than its own; choose another worker";
+        const SERVERS_FOLD: &str =
+            "only the servers compact the journal of a worker of `dos-cluster run`";
+        let is_of_run = |name| {
+            self.worker(name)
+                .is_ok_and(|it| self.leases.contains_key(&it.id))
+        };
+        match command {
+            Command::DeleteJournal(super::DeleteJournal { journal, .. })
+            | Command::PruneJournal(super::PruneJournal { journal, .. })
+                if journal.journal.as_str() == VOLUME_JOURNAL && is_of_run(&journal.owner) =>
+            {
+                Some(format!(
+                    "the journal holds all files of a worker of `dos-cluster run`. To free space, \
+                     remove files in the mount or lower `job set --keep-bytes`; `worker rm {}` \
+                     removes the worker",
+                    journal.owner
+                ))
+            }
+            Command::Takeover(it) if it.point != RestorePoint::Latest && is_of_run(&it.worker) => {
+                Some(NEVER_CUT.into())
+            }
+            Command::OpenJournal(it)
+                if it.journal.journal.as_str() != VOLUME_JOURNAL
+                    && is_of_run(&it.journal.owner) =>
+            {
+                Some(ONE_JOURNAL.into())
+            }
+            Command::FoldJournal(it)
+                if self.journal(&it.journal).is_ok_and(|it| self.is_volume(it)) =>
+            {
+                Some(SERVERS_FOLD.into())
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether the job's recovery line waits for a worker. Those of `run` make no checkpoints.
+    pub(crate) fn line_waits_for(&self, worker: &Worker) -> bool {
+        worker.is_in_roster() && !self.leases.contains_key(&worker.id)
+    }
+
+    pub(crate) fn put_lease(&mut self, worker: WorkerId, lease: Lease) {
+        if self.leases.insert(worker, lease).is_none() {
+            let (worker, of_job) = self.checkpoints_mut(worker);
+            of_job.exempt(worker);
+        }
+    }
+}
+
+message! { Runner = pb::Runner { id, host, lease_ms, guarded, caught_up, seen_unix_ms, until_ms, sends_consent, halts } }
+message! { Lease = pb::Lease { holder, revision, standbys, copies, control, repairs, deploys, usage } }
+
+impl Field<pb::Runner> for Runner {
+    fn to_pb(&self) -> pb::Runner {
+        self.clone().into()
+    }
+
+    fn from_pb(pb: pb::Runner) -> Wire<Self> {
+        pb.try_into()
+    }
+}
