@@ -62,7 +62,7 @@ BENCH = $(CARGO_TARGET_DIR)/release/dos-cluster bench
 BENCH_DIR = target/bench
 DOS_SIM = $(SIM_TARGET_DIR)/debug/dos-sim
 PLANTED_BUGS = ack-before-majority ack-before-sync no-fence vote-not-synced purge-too-far fsync-returns-early gate-opens-early fold-drops-record \
-	thaws-without-lease repair-skips-range reused-file-not-synced
+	applies-differently thaws-without-lease repair-skips-range reused-file-not-synced
 DOS_JEPSEN = $(CARGO_TARGET_DIR)/debug/dos-jepsen
 
 # Every target with a plain name is a command, not a file.
@@ -342,11 +342,10 @@ disk-bench: build runner programs
 	done
 	NEXTEST_PROFILE=soak $(TEST) --lib --run-ignored only the_most_files
 
-# Nodes of a release and of this build in one cluster.
+# Nodes of the last release and of this build in one cluster. A cluster of an earlier release is upgraded with all servers stopped.
 upgrade-test: upgrade-from-$(LAST_RELEASE)
-upgrade-from-55a07e0 upgrade-from-bd01f1e: WITHOUT_RUN = -E 'not test(hosts_of_run)'
 $(RELEASES:%=upgrade-from-%): upgrade-from-%: $(RELEASED)-%/dos-cluster build runner story-programs
-	@if [ -x $< ]; then RELEASED_PROGRAM=$< $(TEST) --test compat --run-ignored only $(WITHOUT_RUN) upgrade::; \
+	@if [ -x $< ]; then RELEASED_PROGRAM=$< $(TEST) --test compat --run-ignored only $(if $(filter $*,$(LAST_RELEASE)),upgrade::,stopped::); \
 	else echo 'skipped: $@: needs history: this checkout lacks that commit' >&2; fi
 
 # make archive-COMMIT has a release store what cluster-tests/compat/data/new.tar.xz then holds.

@@ -1,5 +1,5 @@
 //! The `dos-cluster` program.
 
 fn main() -> std::process::ExitCode {
-    dos_cluster::cli::main()
+    dos_cluster::internals::main()
 }

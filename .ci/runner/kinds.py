@@ -15,9 +15,9 @@ ROOTS = {
 }
 # The library's modules, from the bottom up. A layer compiles without those after it, and has a target `one-LAYER`.
 LAYERS = {
-    "core": {"codec", "domain", "env", "pb", "planted", "quote"},
+    "core": {"codec", "domain", "env", "pb", "planted", "quote", "rules"},
     "server": {"health", "node", "raft", "storage"},
-    "client": {"client", "gateway"},
+    "client": {"client", "gateway", "mirror", "volume"},
 }
 # The beginning of a module in a file, its end, or a test that is not ignored.
 ITEM = re.compile(

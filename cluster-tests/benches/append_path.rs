@@ -5,10 +5,7 @@ use std::hint::black_box;
 
 use bytes::Bytes;
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
-use dos_cluster::{
-    codec::{dos_cluster::rules::decode_command, ops},
-    storage::state,
-};
+use dos_cluster::internals::{codec::ops, rules::decode_command, storage::state};
 use dos_cluster_tests::appends::Appends;
 
 const APPENDS: usize = 256;

@@ -301,18 +301,6 @@ tests:
             exp_annotations:
               summary: "No backup of the last eight days was restored as a test"
               runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#the-newest-backup-is-old
-  - interval: 1m
-    input_series:
-      - { series: 'dos_certificate_expiry_timestamp_seconds{job="dos-cluster", instance="n1"}', values: 2595600x181 }
-    alert_rule_test:
-      - { alertname: DosCertificateExpires, eval_time: 65m, exp_alerts: [] }
-      - alertname: DosCertificateExpires
-        eval_time: 70m
-        exp_alerts:
-          - exp_labels: { job: dos-cluster, severity: warning, instance: n1 }
-            exp_annotations:
-              summary: "The certificate of n1 needs renewal"
-              runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#certificates
   # Under the name that a ServiceMonitor gives: one server after the other leaves service discovery.
   - interval: 1m
     input_series:

@@ -3,11 +3,13 @@
 use bytes::Bytes;
 use dos_cluster::{
     domain::{Epoch, FencingToken, JournalId, JournalKind, Offset},
-    rules::{
-        Append, AppendBatch, Command, OpenJournal, OpenWorker, State, decode_command,
-        encode_command,
+    internals::{
+        rules::{
+            Append, AppendBatch, Command, OpenJournal, OpenWorker, State, decode_command,
+            encode_command,
+        },
+        storage::state::StateBatch,
     },
-    storage::state::StateBatch,
 };
 
 /// Journals that are written to, one append of each after the other.

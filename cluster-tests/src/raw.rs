@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dos_cluster::{
     domain::JournalRef,
-    env::net,
+    internals::env::net,
     pb::{
         self, append_request, append_response, bootstrap_client::BootstrapClient,
         forward_client::ForwardClient, journals_client::JournalsClient, read_response,
@@ -73,7 +73,7 @@ pub fn channel(address: &str) -> Channel {
 /// `job/worker/journal` on the wire.
 #[must_use]
 pub fn journal_ref(journal: &JournalRef) -> pb::JournalRef {
-    dos_cluster::codec::wire::journal_to_pb(journal)
+    dos_cluster::internals::codec::wire::journal_to_pb(journal)
 }
 
 /// Asks the leader first.

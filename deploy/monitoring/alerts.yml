@@ -242,8 +242,7 @@ groups:
           summary: "The certificate of a client needs renewal"
           runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#certificates
       - alert: DosCertificateExpires
-        # A server of an earlier release has only the second metric.
-        expr: (dos_certificate_renew_timestamp_seconds or dos_certificate_expiry_timestamp_seconds - 30 * 86400) - time() < 0
+        expr: dos_certificate_renew_timestamp_seconds - time() < 0
         for: 5m
         labels: { severity: warning }
         annotations:

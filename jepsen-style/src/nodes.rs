@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt, time::Duration};
 
 use anyhow::{Context, Result, anyhow, bail};
 use dos_cluster::{
-    env::net::{self, ChannelOptions},
+    internals::env::net::{self, ChannelOptions},
     pb::{
         self, checkpoints_client::CheckpointsClient, cluster_client::ClusterClient,
         journals_client::JournalsClient, read_response::Response,

@@ -130,7 +130,7 @@ async fn round(
         rehearse_one(client, rehearse, results, &worker).await?;
         save(rehearse, results).await;
         clean_up(rehearse).await;
-        time::sleep(began.elapsed() * REST).await;
+        time::sleep(time::rest_after(began.elapsed(), REST, time::LONGEST_WAIT)).await;
     }
     // A replay that was stopped may have written its last files since.
     clean_up(rehearse).await;

@@ -16,7 +16,7 @@ use crate::{
         cannot, fields, moment, or_dash, table,
     },
     domain::{CheckpointId, Epoch, JobName, JournalName, Offset, WorkerRef},
-    env::{fs, },
+    env::fs,
     pb,
 };
 

@@ -34,7 +34,7 @@ pub struct BackupSource {
 
 /// A file of an image, as it arrives.
 #[derive(Debug)]
-pub struct BackupFileReader {
+pub(crate) struct BackupFileReader {
     parts: Streaming<pb::BackupPart>,
     what: String,
     address: String,
@@ -43,7 +43,7 @@ pub struct BackupFileReader {
 
 /// What arrives next.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum BackupPart {
+pub(crate) enum BackupPart {
     /// The next bytes, verified.
     Data(Bytes),
     /// The caller has the same file already.
@@ -134,7 +134,7 @@ impl Client {
     ///
     /// # Errors
     /// As any call at one node.
-    pub async fn read_backup(
+    pub(crate) async fn read_backup(
         &self,
         source: &BackupSource,
         name: &str,
@@ -189,7 +189,7 @@ impl Client {
     ///
     /// # Errors
     /// As any call at one node. Then the member removes the image after a minute.
-    pub async fn end_backup(&self, source: &BackupSource) -> Result<(), ClientError> {
+    pub(crate) async fn end_backup(&self, source: &BackupSource) -> Result<(), ClientError> {
         self.end_backup_with(source, false).await
     }
 
@@ -224,7 +224,7 @@ impl BackupFileReader {
     ///
     /// # Errors
     /// As any call at one node; `Verification` for a part that was damaged on the way.
-    pub async fn next(&mut self) -> Result<Option<BackupPart>, ClientError> {
+    pub(crate) async fn next(&mut self) -> Result<Option<BackupPart>, ClientError> {
         let part = match self
             .place
             .traffic

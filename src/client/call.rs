@@ -26,7 +26,7 @@ pub(super) type StatusAnswer = (String, Result<pb::StatusResponse, Failure>);
 
 /// How to make a call.
 #[derive(Debug, Clone)]
-pub(super) struct Plan {
+pub(crate) struct Plan {
     /// Verb and object, for error messages: "open worker j/w".
     pub(super) what: String,
     /// Whether the call may be repeated, because doing it twice has the same effect as doing it once.

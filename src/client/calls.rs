@@ -350,7 +350,7 @@ impl Client {
     /// changed.
     ///
     /// # Errors
-    /// `Rejected`; `BadRequest` when the cluster is of an earlier version; or as any call.
+    /// `Rejected`; or as any call.
     pub async fn prune_journal(
         &self,
         journal: &JournalRef,

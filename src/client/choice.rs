@@ -18,9 +18,6 @@ use crate::{
     pb,
 };
 
-/// How the reason begins.
-pub(super) const CONFLICT: &str = "the endpoints lead to";
-
 /// A node that has answered.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Seen<'a> {
@@ -190,7 +187,7 @@ fn conflict(rivals: &BTreeMap<&str, Vec<&str>>) -> String {
         .iter()
         .map(|(id, addresses)| format!("{id} at {}", addresses.join(", ")));
     format!(
-        "{CONFLICT} {} clusters, {}: stop the servers of the wrong one, or name only endpoints of the right one",
+        "the endpoints lead to {} clusters, {}: stop the servers of the wrong one, or name only endpoints of the right one",
         if rivals.len() == 2 { "two" } else { "several" },
         each.collect::<Vec<_>>().join(" and ")
     )
@@ -198,7 +195,7 @@ fn conflict(rivals: &BTreeMap<&str, Vec<&str>>) -> String {
 
 /// Holds back calls that must not be sent, and names the cluster in the others. The default lets any call through as it is.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Guard(Option<(Choice, Arc<str>)>);
+pub(crate) struct Guard(Option<(Choice, Arc<str>)>);
 
 impl Interceptor for Guard {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {

@@ -4,10 +4,7 @@ use std::time::Duration;
 
 use tonic::{Code, Status};
 
-use super::{
-    choice::CONFLICT,
-    error::{ClientError, Effect, Tried},
-};
+use super::error::{ClientError, Effect, Tried};
 use crate::{
     codec::wire::{ErrorCode, detail_of},
     domain::Rejected,
@@ -249,7 +246,7 @@ impl Failure {
             }
             FailureKind::TwoClusters => ClientError::NotReady {
                 what,
-                tried: tried.without(CONFLICT),
+                tried: tried.without(&reason),
                 reason,
                 effect,
             },

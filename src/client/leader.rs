@@ -37,7 +37,7 @@ pub(super) fn authority(endpoint: &str) -> Result<String, ClientError> {
 
 /// The addresses that the client knows in the cluster. Memory only, no I/O.
 #[derive(Debug)]
-pub(super) struct Directory {
+pub(crate) struct Directory {
     endpoints: Vec<String>,
     learned: Vec<String>,
     leader: Option<(u64, String)>,

@@ -27,7 +27,7 @@ pub(crate) mod calls;
 mod choice;
 mod connections;
 mod consumer;
-pub mod dump;
+pub(crate) mod dump;
 mod endpoints;
 mod error;
 mod failure;
@@ -43,7 +43,7 @@ pub(crate) mod mirror;
 mod patience;
 mod read;
 pub(crate) mod read_files;
-pub mod replay;
+pub(crate) mod replay;
 pub mod restore;
 pub(crate) mod retry;
 pub(crate) mod small_file;
@@ -65,7 +65,7 @@ use std::{
 
 pub use crate::domain::Consent;
 pub use append::{AppendOptions, AppendPhase, AppendProgress, AppendStream, AppendWatch};
-pub use backup::{BackupFileReader, BackupPart, BackupSource};
+pub(crate) use backup::{BackupPart, BackupSource};
 pub use calls::*;
 pub use consumer::Consumer;
 pub use endpoints::EndpointWatch;
@@ -76,7 +76,7 @@ pub use jobs::RollbackOptions;
 pub use journaled_dir::{FoldOptions, JournaledDir, JournaledDirOptions, Receipt};
 
 pub use leader::DEFAULT_PORT;
-pub use lease::Silences;
+pub(crate) use lease::Silences;
 pub use lists::ListedEndpoints;
 pub use mirror::{JournalMirror, MirrorHandle, MirrorStatus};
 pub use read::{Floor, JournalReader};

@@ -2,13 +2,13 @@
 
 mod checked;
 pub mod evlog;
-pub mod incremental;
+pub(crate) mod incremental;
 pub mod legacy;
 pub mod ops;
 #[cfg(test)]
 mod testing;
-pub mod wire;
+pub(crate) mod wire;
 
-pub use checked::CheckedBytes;
+pub(crate) use checked::CheckedBytes;
 
-pub use crate::domain::wire::CodecError;
+pub(crate) use crate::domain::wire::CodecError;

@@ -12,13 +12,13 @@ const FOLD_PREFIX: &str = ".dos-fold.";
 
 /// Whether a journal is the copy of another one's files that a worker of an earlier release makes to fold it. Until that is done nobody needs it.
 #[must_use]
-pub fn is_fold_copy(name: &[u8]) -> bool {
+pub(crate) fn is_fold_copy(name: &[u8]) -> bool {
     name.starts_with(FOLD_PREFIX.as_bytes())
 }
 
 /// The name of the copy of a journal's files. It sorts before the journal, so that a restore replays it first; `None` if that cannot be.
 #[must_use]
-pub fn fold_copy(journal: &JournalName) -> Option<JournalName> {
+pub(crate) fn fold_copy(journal: &JournalName) -> Option<JournalName> {
     let name = format!("{FOLD_PREFIX}{journal}");
     let sorts_before = name.as_str() < journal.as_str();
     JournalName::new(&name).ok().filter(|_| sorts_before)

@@ -32,7 +32,7 @@ const START_DIGITS: usize = 16;
 
 /// The parts of a legacy journal's name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct LegacyName<'a> {
+pub(crate) struct LegacyName<'a> {
     /// The prefix that all journals of one application and worker share: `P`.
     pub prefix: &'a str,
     /// Which of these journals it is.
@@ -41,7 +41,7 @@ pub struct LegacyName<'a> {
 
 /// The journals that a legacy worker has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum LegacyPart {
+pub(crate) enum LegacyPart {
     /// The event log, or a part of it.
     EventLog {
         /// How many bytes of the log come before this part; `None` when the log is not rotated.
@@ -54,7 +54,7 @@ pub enum LegacyPart {
 impl<'a> LegacyName<'a> {
     /// Parses a journal's name; `None` if no legacy worker has a journal of this name and kind.
     #[must_use]
-    pub fn of(name: &'a str, kind: JournalKind) -> Option<Self> {
+    pub(crate) fn of(name: &'a str, kind: JournalKind) -> Option<Self> {
         match kind {
             JournalKind::Ops => Some(Self {
                 prefix: name.strip_suffix(OPS_SUFFIX)?,
@@ -77,7 +77,7 @@ impl<'a> LegacyName<'a> {
 
 /// The journals of one application and worker; `T` is what the caller knows of each.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LegacyFamily<T> {
+pub(crate) struct LegacyFamily<T> {
     /// The journal of file operations.
     pub ops: Option<T>,
     /// The parts of the event log, in order, each with its start; `None` when the log is not rotated.
@@ -85,7 +85,7 @@ pub struct LegacyFamily<T> {
 }
 
 /// Groups a worker's journals by their prefix. A complete family has an ops journal and at least one part of an event log.
-pub fn families<'a, T: Ord>(
+pub(crate) fn families<'a, T: Ord>(
     journals: impl IntoIterator<Item = (&'a str, JournalKind, T)>,
 ) -> BTreeMap<&'a str, LegacyFamily<T>> {
     let mut found = BTreeMap::new();
@@ -111,7 +111,7 @@ pub fn families<'a, T: Ord>(
 
 /// Returns what follows the number in the file name of a rotated event log: `evlog` for `-0000000000001a2b.evlog`.
 #[must_use]
-pub fn behind_start(rest: &[u8]) -> Option<&[u8]> {
+pub(crate) fn behind_start(rest: &[u8]) -> Option<&[u8]> {
     let (digits, rest) = rest.strip_prefix(b"-")?.split_at_checked(START_DIGITS)?;
     let is_start = digits.iter().all(u8::is_ascii_hexdigit);
     is_start.then(|| rest.strip_prefix(b".")).flatten()
@@ -132,13 +132,13 @@ pub(crate) fn application<'a>(prefix: &'a str, worker: &WorkerName) -> Option<&'
 
 /// The name of the ops journal of a prefix.
 #[must_use]
-pub fn ops_name(prefix: &str) -> String {
+pub(crate) fn ops_name(prefix: &str) -> String {
     format!("{prefix}{OPS_SUFFIX}")
 }
 
 /// The kind that a legacy journal with this name has: `*.evlog.journal` is `raw`, any other `*.journal` is `ops`.
 #[must_use]
-pub fn kind_by_name(name: &str) -> JournalKind {
+pub(crate) fn kind_by_name(name: &str) -> JournalKind {
     if name.ends_with(OPS_SUFFIX) && !name.ends_with(EVENT_LOG_SUFFIX) {
         JournalKind::Ops
     } else {

@@ -1,41 +1,41 @@
 //! Every bound of the data model, checked against each other at compile time.
 
 /// Longest job, worker or journal name, in bytes.
-pub const NAME_BYTES_MAX: usize = 255;
+pub(crate) const NAME_BYTES_MAX: usize = 255;
 /// Most payload of one append, in bytes.
-pub const APPEND_BYTES_MAX: usize = 1024 * 1024;
+pub(crate) const APPEND_BYTES_MAX: usize = 1024 * 1024;
 /// Most payload of one replicated batch of appends, in bytes.
-pub const BATCH_BYTES_MAX: usize = 1024 * 1024;
+pub(crate) const BATCH_BYTES_MAX: usize = 1024 * 1024;
 /// Most appends in one replicated batch.
-pub const BATCH_APPENDS_MAX: usize = 4096;
+pub(crate) const BATCH_APPENDS_MAX: usize = 4096;
 /// Longest encoded command, in bytes: one log entry.
-pub const COMMAND_BYTES_MAX: usize = 2 * 1024 * 1024;
+pub(crate) const COMMAND_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// Longest message that a node takes from a client, in bytes: one command.
-pub const REQUEST_BYTES_MAX: usize = COMMAND_BYTES_MAX;
+pub(crate) const REQUEST_BYTES_MAX: usize = COMMAND_BYTES_MAX;
 /// Longest message between two processes, in bytes.
-pub const MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
+pub(crate) const MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Longest `host:port` of a member, in bytes: a DNS name and a port.
-pub const ADDRESS_BYTES_MAX: usize = 261;
+pub(crate) const ADDRESS_BYTES_MAX: usize = 261;
 /// Most addresses of one worker, each in another role.
-pub const ROLES_PER_WORKER_MAX: usize = 16;
+pub(crate) const ROLES_PER_WORKER_MAX: usize = 16;
 /// Longest name of a role, in bytes.
-pub const ROLE_BYTES_MAX: usize = 64;
+pub(crate) const ROLE_BYTES_MAX: usize = 64;
 /// Most workers in one cluster.
-pub const WORKERS_MAX: usize = 65_536;
+pub(crate) const WORKERS_MAX: usize = 65_536;
 /// Most journals of one worker.
-pub const JOURNALS_PER_WORKER_MAX: usize = 1024;
+pub(crate) const JOURNALS_PER_WORKER_MAX: usize = 1024;
 /// Fewest bytes of padding behind the base of a folded journal: one record without content.
-pub const PADDING_BYTES_MIN: u64 = 24;
+pub(crate) const PADDING_BYTES_MIN: u64 = 24;
 /// Most checkpoints kept of one worker; beyond it the oldest is dropped, but never the recovery line.
-pub const CHECKPOINTS_PER_WORKER_MAX: usize = 1024;
+pub(crate) const CHECKPOINTS_PER_WORKER_MAX: usize = 1024;
 /// Most workers that one rejection names: it travels in the header of an answer.
-pub const LATE_WORKERS_NAMED_MAX: usize = 16;
+pub(crate) const LATE_WORKERS_NAMED_MAX: usize = 16;
 /// Most append streams open at one node: several for each worker, since all may write through the same one.
-pub const APPEND_STREAMS_MAX: usize = 4 * WORKERS_MAX;
+pub(crate) const APPEND_STREAMS_MAX: usize = 4 * WORKERS_MAX;
 /// Most watches of endpoints at one node: one for each worker.
-pub const ENDPOINT_WATCHES_MAX: usize = WORKERS_MAX;
+pub(crate) const ENDPOINT_WATCHES_MAX: usize = WORKERS_MAX;
 /// Most members of one cluster, learners included.
-pub const MEMBERS_MAX: usize = 31;
+pub(crate) const MEMBERS_MAX: usize = 31;
 /// Most standbys that are listed for one worker. More work all the same.
 pub(crate) const STANDBYS_MAX: usize = 8;
 /// Most ports that one `run` publishes.

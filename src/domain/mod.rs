@@ -1,19 +1,19 @@
 //! The words that clients and servers share: names, offsets, epochs, limits and refusals.
 
-pub mod checkpoint;
-pub mod endpoint;
-pub mod ids;
-pub mod journal;
+pub(crate) mod checkpoint;
+pub(crate) mod endpoint;
+pub(crate) mod ids;
+pub(crate) mod journal;
 pub(crate) mod legacy;
-pub mod limits;
-pub mod offset;
-pub mod rejected;
-pub mod retention;
+pub(crate) mod limits;
+pub(crate) mod offset;
+pub(crate) mod rejected;
+pub(crate) mod retention;
 pub(crate) mod runner;
 pub(crate) mod size;
 pub(crate) mod takeover;
 pub(crate) mod text;
-pub mod token;
+pub(crate) mod token;
 pub(crate) mod version;
 pub(crate) mod wire;
 
@@ -27,7 +27,7 @@ pub use journal::JournalKind;
 pub use offset::{Offset, OffsetRange};
 pub use rejected::Rejected;
 pub use retention::Retention;
-pub use size::ByteSize;
+pub(crate) use size::ByteSize;
 pub use takeover::{Consent, RestorePoint, TakenOver, TakeoverInfo};
 pub use token::{Epoch, FencingToken, Writer};
-pub use version::ClusterVersion;
+pub(crate) use version::ClusterVersion;

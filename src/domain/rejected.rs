@@ -10,21 +10,21 @@ use super::{
 };
 
 /// The things that `TooLarge` and `TooMany` can be about. They travel as text, so each must be in [`what::ALL`].
-pub mod what {
+pub(crate) mod what {
     /// One append.
-    pub const APPEND: &str = "append";
+    pub(crate) const APPEND: &str = "append";
     /// One command.
-    pub const COMMAND: &str = "command";
+    pub(crate) const COMMAND: &str = "command";
     /// A member's address.
-    pub const ADDRESS: &str = "address of a member";
+    pub(crate) const ADDRESS: &str = "address of a member";
     /// The workers of the cluster.
-    pub const WORKERS: &str = "workers";
+    pub(crate) const WORKERS: &str = "workers";
     /// The journals of one worker.
-    pub const JOURNALS: &str = "journals of this worker";
+    pub(crate) const JOURNALS: &str = "journals of this worker";
     /// The append streams at one node.
-    pub const APPEND_STREAMS: &str = "append streams at this server";
+    pub(crate) const APPEND_STREAMS: &str = "append streams at this server";
     /// The watches of endpoints at one node.
-    pub const ENDPOINT_WATCHES: &str = "watches of endpoints at this server";
+    pub(crate) const ENDPOINT_WATCHES: &str = "watches of endpoints at this server";
     /// The revoked certificates.
     pub(crate) const REVOKED: &str = "revoked certificates";
     /// The watches of workers at one node.
@@ -40,9 +40,9 @@ pub mod what {
     /// The jobs of one name that `job rm` has removed, and that can still be brought back.
     pub(crate) const REMOVED_JOBS: &str = "removed jobs of this name (wait until one expires, or delete them all with `job rm --now`)";
     /// Something that a newer version names and this one does not know.
-    pub const OTHER: &str = "items";
+    pub(crate) const OTHER: &str = "items";
     /// All of them.
-    pub const ALL: [&str; 14] = [
+    pub(crate) const ALL: [&str; 14] = [
         APPEND,
         COMMAND,
         ADDRESS,

@@ -4,7 +4,7 @@ use std::fmt;
 
 /// A number of bytes; shown as `210 MB` or `1.2 TB`, with two digits at least.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ByteSize(pub u64);
+pub(crate) struct ByteSize(pub u64);
 
 impl fmt::Display for ByteSize {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

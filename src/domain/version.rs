@@ -15,38 +15,38 @@ impl ClusterVersion {
     pub const FIRST: Self = Self(1);
     /// Workers can be removed, and jobs have a [`Retention`](super::Retention).
     pub const RETENTION: Self = Self(3);
-    /// Journals can be [folded](crate::rules::journal::Fold).
+    /// Journals can be folded.
     pub const FOLDING: Self = Self(4);
-    /// Journals that nobody needs can be [removed](crate::rules::PruneJournal).
+    /// Journals that nobody needs can be removed.
     pub const PRUNING: Self = Self(5);
-    /// Only [`Expire`](crate::rules::Expire) drops checkpoints for their age, and a job can return to the default retention.
+    /// Only `Expire` drops checkpoints for their age, and a job can return to the default retention.
     pub const AGREED_TIME: Self = Self(6);
-    /// Workers have [leases](crate::rules::ChangeLease), certificates can be revoked, and backups are recorded.
+    /// Workers have leases, certificates can be revoked, and backups are recorded.
     pub const LEASES: Self = Self(7);
-    /// The servers [fold](crate::rules::BeginFold), keep the earlier states of the workers of `run`, and know of their [copies](crate::rules::ReportCopy).
-    /// Renewals of leases [share log entries](crate::rules::ChangeLeases).
+    /// The servers fold, keep the earlier states of the workers of `run`, and know of their copies.
+    /// Renewals of leases share log entries.
     pub const HISTORY: Self = Self(8);
-    /// Histories have [bookmarks and whole states](crate::rules::ChangeTimeline), and a restored cluster finishes no rewind.
+    /// Histories have bookmarks and whole states, and a restored cluster finishes no rewind.
     pub const BOOKMARKS: Self = Self(9);
-    /// Programs can be [stopped](crate::rules::ControlProgram), and any bookmark can expire.
+    /// Programs can be stopped, and any bookmark can expire.
     pub const CONTROL: Self = Self(10);
-    /// Histories know when the cluster [was restored](crate::rules::NoteRestore), and when its clocks went back.
+    /// Histories know when the cluster was restored, and when its clocks went back.
     pub const DATING: Self = Self(11);
-    /// Bases [share](crate::rules::TendPieces) the bytes that have not changed, and hosts [report](crate::rules::ReportRepair) their repairs.
+    /// Bases share the bytes that have not changed, and hosts report their repairs.
     pub const PIECES: Self = Self(12);
-    /// Hosts whose [deploy](crate::rules::NoteDeploy) is outdated do not take over.
+    /// Hosts whose deploy is outdated do not take over.
     pub const DEPLOYS: Self = Self(13);
-    /// Volumes can have extended attributes, and holders [report](crate::rules::ReportUsage) a program that uses no file.
+    /// Volumes can have extended attributes, and holders report a program that uses no file.
     pub const XATTRS: Self = Self(14);
-    /// Jobs [are rolled back as a whole](crate::rules::ChangeJob), have savepoints, and keep their recovery
+    /// Jobs are rolled back as a whole, have savepoints, and keep their recovery
     /// line when workers join or leave.
     pub const JOBS: Self = Self(15);
     /// The servers record which rollback has fenced a worker, and bring a removed job back.
     /// They also notice when a legacy worker leaves its job, or joins it again.
     pub const ROLLBACKS: Self = Self(16);
-    /// The servers [record](crate::rules::RecordDeploy) each deploy, and make its bookmark.
+    /// The servers record each deploy, and make its bookmark.
     pub const DEPLOY_RECORDS: Self = Self(17);
-    /// Jobs have [limits](crate::rules::SetMaxBytes), and can be [held back](crate::rules::HoldBackJob).
+    /// Jobs have limits, and can be held back.
     pub(crate) const JOB_LIMITS: Self = Self(17);
     /// The servers discard confirmed data only with the request's consent, and confirm no checkpoint
     /// that mixes two runs of a job.

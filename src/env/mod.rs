@@ -36,4 +36,4 @@ pub mod task;
 pub mod time;
 pub(crate) mod tls;
 #[cfg(feature = "cli")]
-pub mod watch;
+pub(crate) mod watch;

@@ -50,6 +50,11 @@ pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
+/// How long background work rests after a step, to leave a disk or a core to others: `times` as long as the step `took`.
+pub(crate) fn rest_after(took: Duration, times: u32, at_most: Duration) -> Duration {
+    took.saturating_mul(times).min(at_most)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -20,7 +20,7 @@ const READS_MAX: u32 = 64;
 /// Watches the files in one directory, without subdirectories. Reports only that something has changed, not what, so that nothing
 /// is lost when the system's queue of events overflows.
 #[derive(Debug)]
-pub struct DirWatch {
+pub(crate) struct DirWatch {
     events: AsyncFd<OwnedFd>,
 }
 
@@ -29,7 +29,7 @@ impl DirWatch {
     ///
     /// # Errors
     /// The system's error: there is no such directory, or its limit of watches is reached.
-    pub fn new(directory: &Path) -> io::Result<Self> {
+    pub(crate) fn new(directory: &Path) -> io::Result<Self> {
         let events = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC)?;
         let flags = WatchFlags::CREATE
             | WatchFlags::MODIFY
@@ -52,7 +52,7 @@ impl DirWatch {
     ///
     /// # Errors
     /// The system's error.
-    pub async fn changed(&self) -> io::Result<()> {
+    pub(crate) async fn changed(&self) -> io::Result<()> {
         loop {
             let mut ready = self.events.readable().await?;
             match ready.try_io(|events| drain(events.get_ref())) {

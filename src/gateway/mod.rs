@@ -57,7 +57,9 @@ const LOG_REFUSALS_EVERY: Duration = Duration::from_secs(10);
 
 /// Client options for a gateway: quick to try another node, slow to give up.
 #[must_use]
-pub fn client_options(endpoints: impl IntoIterator<Item = impl Into<String>>) -> ClientOptions {
+pub(crate) fn client_options(
+    endpoints: impl IntoIterator<Item = impl Into<String>>,
+) -> ClientOptions {
     ClientOptions {
         timeout: HOLD,
         attempt_timeout: ATTEMPT,
@@ -68,7 +70,7 @@ pub fn client_options(endpoints: impl IntoIterator<Item = impl Into<String>>) ->
 
 /// Who may connect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Admission {
+pub(crate) enum Admission {
     /// Root, and the user and the group of this process.
     OwnUsers,
     /// Whoever reaches the port.
@@ -78,7 +80,7 @@ pub enum Admission {
 impl Admission {
     /// What the flag `--insecure` means.
     #[must_use]
-    pub fn of(is_insecure: bool) -> Self {
+    pub(crate) fn of(is_insecure: bool) -> Self {
         if is_insecure {
             Self::Everybody
         } else {
@@ -89,7 +91,7 @@ impl Admission {
 
 /// A running gateway. Dropping it ends it at once; bytes that were not handed to the cluster yet are lost.
 #[derive(Debug)]
-pub struct Gateway {
+pub(crate) struct Gateway {
     address: SocketAddr,
     metrics: Metrics,
     stopping: watch::Sender<bool>,
@@ -111,7 +113,7 @@ impl Gateway {
     ///
     /// # Errors
     /// When the listener's address cannot be read.
-    pub fn start(
+    pub(crate) fn start(
         (listener, admission): (TcpListener, Admission),
         client: Client,
         job: JobName,
@@ -139,19 +141,19 @@ impl Gateway {
 
     /// The address it listens on.
     #[must_use]
-    pub fn address(&self) -> SocketAddr {
+    pub(crate) fn address(&self) -> SocketAddr {
         self.address
     }
 
     /// The gateway's metrics, to be shown together with others of the process.
     #[must_use]
-    pub fn metrics(&self) -> Arc<Registry> {
+    pub(crate) fn metrics(&self) -> Arc<Registry> {
         self.metrics.registry()
     }
 
     /// Accepts no more connections, finishes the current requests, commits what the streams have received, and ends, after
     /// `within` at the latest. Returns true if everything received was committed.
-    pub async fn stop(mut self, within: Duration) -> bool {
+    pub(crate) async fn stop(mut self, within: Duration) -> bool {
         self.stopping.send_replace(true);
         time::timeout(within, &mut self.accepting).await.is_ok()
     }

@@ -366,9 +366,7 @@ fn secured(report: &Report) -> impl Iterator<Item = (&NodeRow, &TlsRow)> {
 }
 
 fn needs_renewal(tls: &TlsRow, now_unix_ms: u64) -> bool {
-    // Release 0.1.0 reports no date for the renewal, and warned 30 days before the end.
-    let of_earlier_release = tls.expires_unix_ms.saturating_sub(30 * 86_400_000);
-    now_unix_ms > tls.renew_unix_ms.max(of_earlier_release)
+    now_unix_ms > tls.renew_unix_ms
 }
 
 const RENEW_THROUGH_SSH: &str = "dos-cluster init --ssh HOST,HOST,HOST --upgrade";

@@ -210,7 +210,7 @@ pub(super) fn is_epoch_file(name: &[u8]) -> bool {
 ///
 /// # Errors
 /// When the file cannot be removed.
-pub fn forget(directory: &Path, worker: &WorkerRef) -> Result<(), ClientError> {
+pub(crate) fn forget(directory: &Path, worker: &WorkerRef) -> Result<(), ClientError> {
     for name in [file_name(worker), sums_file_name(worker)] {
         let path = directory.join(name);
         fs::unless_missing(fs::remove_file(&path))

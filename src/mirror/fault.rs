@@ -15,7 +15,7 @@ const ONLY_GROWING: &str = "only files that grow can be mirrored. Write each new
 
 /// Why the mirror of one file has stopped for good. The others go on, except after a takeover.
 #[derive(Debug, Clone, thiserror::Error)]
-pub enum MirrorFault {
+pub(crate) enum MirrorFault {
     /// The local file is shorter than the cluster's journal.
     #[error(
         "{} is shorter than journal {journal}: it has {local} bytes, the cluster has {tail}; \
@@ -119,7 +119,7 @@ pub enum MirrorFault {
 
 /// Why a mirror has stopped, or has not started, with all its files.
 #[derive(Debug, Clone, thiserror::Error)]
-pub enum MirrorError {
+pub(crate) enum MirrorError {
     /// The worker was taken over while it was mirrored.
     #[error("{rejected}")]
     TakenOver {
@@ -213,7 +213,7 @@ impl From<ClientError> for MirrorFault {
 impl MirrorError {
     /// Whether the mirror may have changed something that its files do not report.
     #[must_use]
-    pub fn effect(&self) -> Effect {
+    pub(crate) fn effect(&self) -> Effect {
         match self {
             Self::TakenOver { effect, .. } => *effect,
             Self::TakenOverSince { .. }
@@ -227,7 +227,7 @@ impl MirrorError {
 impl MirrorFault {
     /// Whether sent bytes may still arrive, or another writer may have been fenced.
     #[must_use]
-    pub fn effect(&self) -> Effect {
+    pub(crate) fn effect(&self) -> Effect {
         match self {
             // These are found before the journal is opened.
             Self::Shorter { .. } | Self::Different { .. } => Effect::None,

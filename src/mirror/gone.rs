@@ -21,7 +21,7 @@ use crate::{
 /// A file that is gone from the directory, while the cluster has its journal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct GoneFile {
+pub(crate) struct GoneFile {
     /// The journal.
     pub journal: JournalName,
     /// The checkpoint that needs it: the recovery line, or a newer one. `None`: the journal can go.
@@ -33,7 +33,7 @@ pub struct GoneFile {
 ///
 /// # Errors
 /// As any call.
-pub async fn find_gone(
+pub(super) async fn find_gone(
     client: &Client,
     options: &MirrorOptions,
 ) -> Result<Vec<GoneFile>, ClientError> {

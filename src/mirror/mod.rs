@@ -46,12 +46,12 @@ use std::{
 
 use tokio::sync::watch;
 
-pub use epoch::forget;
-pub use fault::{MirrorError, MirrorFault};
+pub(crate) use epoch::forget;
+pub(crate) use fault::{MirrorError, MirrorFault};
+pub(crate) use gone::GoneFile;
 pub(crate) use gone::preview;
-pub use gone::{GoneFile, };
-pub use names::{NamePattern, };
-pub use status::{FilePhase, FileStatus, MirrorSnapshot};
+pub(crate) use names::NamePattern;
+pub(crate) use status::{FilePhase, FileStatus, MirrorSnapshot};
 
 use crate::{
     client::Client,
@@ -63,11 +63,11 @@ use status::Board;
 
 /// How long to wait for a journal that somebody else seems to write. The stream of a process that was killed, or whose host has
 /// vanished, counts as open until a node notices.
-pub const IN_USE_PATIENCE: Duration = Duration::from_secs(15);
+pub(crate) const IN_USE_PATIENCE: Duration = Duration::from_secs(15);
 
 /// Options of a mirror.
 #[derive(Debug, Clone)]
-pub struct MirrorOptions {
+pub(crate) struct MirrorOptions {
     /// The worker that owns the journals.
     pub worker: WorkerRef,
     /// The directory of the files; its subdirectories are not searched.
@@ -89,7 +89,7 @@ pub struct MirrorOptions {
 /// Further options of a mirror, for [`DirMirror::start_with`].
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
-pub struct MirrorSettings {
+pub(crate) struct MirrorSettings {
     /// Remove the journals of files that are gone, as [`DirMirror::start_deleting`] does.
     pub delete: bool,
     /// Where the mirror keeps its own files; created if it is missing. By default the mirrored directory.
@@ -104,7 +104,7 @@ impl MirrorSettings {
 
 /// A mirror that runs in the background until it is stopped or dropped, or has finished. Memory use and open files are bounded.
 #[derive(Debug)]
-pub struct DirMirror {
+pub(crate) struct DirMirror {
     board: Arc<Board>,
     news: watch::Receiver<u64>,
     stop: watch::Sender<bool>,
@@ -119,56 +119,56 @@ impl Drop for DirMirror {
 
 /// Shows the status of a mirror from elsewhere. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct DirMirrorView {
+pub(crate) struct DirMirrorView {
     board: Arc<Board>,
 }
 
 impl DirMirrorView {
     /// The mirror's current status.
     #[must_use]
-    pub fn snapshot(&self) -> MirrorSnapshot {
+    pub(crate) fn snapshot(&self) -> MirrorSnapshot {
         self.board.snapshot()
     }
 
     /// How many files match the pattern and are not mirrored. The snapshot names them, or the first of very many.
     #[must_use]
-    pub fn refused_count(&self) -> usize {
+    pub(crate) fn refused_count(&self) -> usize {
         self.board.refused_count()
     }
 
     /// How many journals were removed from the cluster because their files are gone.
     #[must_use]
-    pub fn removed_count(&self) -> usize {
+    pub(crate) fn removed_count(&self) -> usize {
         self.board.removed_count()
     }
 
     /// Their names, or the first of very many.
     #[must_use]
-    pub fn removed(&self) -> Vec<JournalName> {
+    pub(crate) fn removed(&self) -> Vec<JournalName> {
         self.board.all_removed()
     }
 
     /// Files that are gone from the directory, and whose journals stay until no checkpoint needs them.
     #[must_use]
-    pub fn held(&self) -> Vec<GoneFile> {
+    pub(crate) fn held(&self) -> Vec<GoneFile> {
         self.board.all_held()
     }
 
     /// Journals that match the pattern and have no file, and stay because no mirror has seen their files in this directory.
     #[must_use]
-    pub fn unseen(&self) -> Vec<JournalName> {
+    pub(crate) fn unseen(&self) -> Vec<JournalName> {
         self.board.all_unseen()
     }
 
     /// The newest problem that does not stop the mirror.
     #[must_use]
-    pub fn warning(&self) -> Option<String> {
+    pub(crate) fn warning(&self) -> Option<String> {
         self.board.warning()
     }
 
     /// While files are compared with what the cluster has of them: how many bytes are done, and how many there are.
     #[must_use]
-    pub fn comparison(&self) -> Option<(u64, u64)> {
+    pub(crate) fn comparison(&self) -> Option<(u64, u64)> {
         self.board.comparison()
     }
 }
@@ -176,7 +176,7 @@ impl DirMirrorView {
 impl DirMirror {
     /// Starts the mirror. Once there is a first file, the worker is opened, and registered if it is new.
     #[must_use]
-    pub fn start(client: &Client, options: MirrorOptions) -> Self {
+    pub(crate) fn start(client: &Client, options: MirrorOptions) -> Self {
         Self::start_with(client, options, MirrorSettings::default())
     }
 
@@ -184,7 +184,7 @@ impl DirMirror {
     /// gone, as soon as no checkpoint needs them that is the job's recovery line or newer. It removes nothing while the directory
     /// has no file to mirror, for then it may be a disk that is not there.
     #[must_use]
-    pub fn start_deleting(client: &Client, options: MirrorOptions) -> Self {
+    pub(crate) fn start_deleting(client: &Client, options: MirrorOptions) -> Self {
         let settings = MirrorSettings {
             delete: true,
             state_dir: None,
@@ -194,7 +194,11 @@ impl DirMirror {
 
     /// Starts a mirror with further options.
     #[must_use]
-    pub fn start_with(client: &Client, options: MirrorOptions, settings: MirrorSettings) -> Self {
+    pub(crate) fn start_with(
+        client: &Client,
+        options: MirrorOptions,
+        settings: MirrorSettings,
+    ) -> Self {
         let board = Arc::new(Board::default());
         let (stop, stopped) = watch::channel(false);
         let scanner = DirScanner::new(client.clone(), options, settings, board.clone(), stopped);
@@ -208,14 +212,14 @@ impl DirMirror {
 
     /// A handle to show the status from elsewhere.
     #[must_use]
-    pub fn view(&self) -> DirMirrorView {
+    pub(crate) fn view(&self) -> DirMirrorView {
         DirMirrorView {
             board: self.board.clone(),
         }
     }
 
     /// Makes the mirror copy what the files have now, and end: see [`DirMirror::ended`].
-    pub fn stop(&self) {
+    pub(crate) fn stop(&self) {
         self.stop.send_replace(true);
     }
 
@@ -224,7 +228,7 @@ impl DirMirror {
     /// # Errors
     /// The error that stopped the mirror as a whole: a takeover of the worker, or a fault of the directory. Files that stopped by
     /// themselves are in the snapshot; when all have stopped, the mirror has ended.
-    pub async fn next(&mut self) -> Result<Step, MirrorError> {
+    pub(crate) async fn next(&mut self) -> Result<Step, MirrorError> {
         tokio::select! {
             biased;
             Ok(()) = self.news.changed() => Ok(Step::News),
@@ -243,7 +247,7 @@ impl DirMirror {
     ///
     /// # Errors
     /// As [`DirMirror::next`].
-    pub async fn ended(&mut self) -> Result<(), MirrorError> {
+    pub(crate) async fn ended(&mut self) -> Result<(), MirrorError> {
         while self.next().await? == Step::News {}
         Ok(())
     }
@@ -251,7 +255,7 @@ impl DirMirror {
 
 /// The event that [`DirMirror::next`] returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Step {
+pub(crate) enum Step {
     /// The snapshot has changed in a way worth showing.
     News,
     /// The mirror has ended.

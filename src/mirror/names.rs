@@ -13,17 +13,20 @@ const PATTERN_BYTES_MAX: usize = 255;
 
 /// A pattern for file names: `*` matches any characters, `?` matches one, everything else matches itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NamePattern(String);
+pub(crate) struct NamePattern {
+    text: String,
+    glob: glob::Pattern,
+}
 
 impl fmt::Display for NamePattern {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
+        f.write_str(&self.text)
     }
 }
 
 /// Why a pattern was refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum PatternError {
+pub(crate) enum PatternError {
     /// The pattern is empty.
     #[error("the pattern is empty: give a file name, with * for any characters")]
     Empty,
@@ -45,7 +48,16 @@ impl FromStr for NamePattern {
             "" => Err(PatternError::Empty),
             _ if text.len() > PATTERN_BYTES_MAX => Err(PatternError::TooLong),
             _ if text.contains('/') => Err(PatternError::Slash),
-            _ => Ok(Self(text.to_owned())),
+            _ => {
+                // Only `*` and `?` are special here. To `glob`, so are `[` and `**`.
+                let mut chars: Vec<char> = text.replace('[', "[[]").chars().collect();
+                chars.dedup_by(|a, b| (*a, *b) == ('*', '*'));
+                let glob = glob::Pattern::new(&String::from_iter(chars));
+                Ok(Self {
+                    text: text.to_owned(),
+                    glob: glob.expect("all else is escaped"),
+                })
+            }
         }
     }
 }
@@ -53,36 +65,8 @@ impl FromStr for NamePattern {
 impl NamePattern {
     /// Whether the whole name matches.
     #[must_use]
-    pub fn matches(&self, name: &str) -> bool {
-        let (mut pattern, mut rest) = (self.0.chars(), name.chars());
-        // Where to continue when the part after the last `*` does not match: one character further.
-        let mut retry = None;
-        loop {
-            let mut behind = pattern.clone();
-            match behind.next() {
-                Some('*') => {
-                    retry = Some((behind.clone(), rest.clone()));
-                    pattern = behind;
-                    continue;
-                }
-                Some(wanted) => {
-                    let found = rest.next();
-                    if found.is_some_and(|found| wanted == '?' || wanted == found) {
-                        pattern = behind;
-                        continue;
-                    }
-                }
-                None if rest.next().is_none() => return true,
-                None => {}
-            }
-            let Some((after_star, from)) = &mut retry else {
-                return false;
-            };
-            if from.next().is_none() {
-                return false;
-            }
-            (pattern, rest) = (after_star.clone(), from.clone());
-        }
+    pub(crate) fn matches(&self, name: &str) -> bool {
+        self.glob.matches(name)
     }
 }
 

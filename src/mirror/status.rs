@@ -16,7 +16,7 @@ const NAMED_MAX: usize = 1024;
 
 /// The phase of one file's mirror.
 #[derive(Debug, Clone)]
-pub enum FilePhase {
+pub(crate) enum FilePhase {
     /// It waits for a free stream, or for the cluster.
     Waiting {
         /// Why the last attempt failed, if one did.
@@ -33,7 +33,7 @@ pub enum FilePhase {
 impl FilePhase {
     /// The phase as one word, for programs.
     #[must_use]
-    pub fn as_str(&self) -> &'static str {
+    pub(crate) fn as_str(&self) -> &'static str {
         match self {
             Self::Waiting { .. } => "waiting",
             Self::Streaming => "streaming",
@@ -45,7 +45,7 @@ impl FilePhase {
 
 /// The status of one file's mirror.
 #[derive(Debug, Clone)]
-pub struct FileStatus {
+pub(crate) struct FileStatus {
     /// Its kind.
     pub kind: JournalKind,
     /// The file's length, as last seen.
@@ -59,14 +59,14 @@ pub struct FileStatus {
 impl FileStatus {
     /// Bytes that are local and not durable in the cluster yet.
     #[must_use]
-    pub fn lag_bytes(&self) -> u64 {
+    pub(crate) fn lag_bytes(&self) -> u64 {
         self.local.since(self.durable)
     }
 }
 
 /// The status of a whole mirror at one moment.
 #[derive(Debug, Clone, Default)]
-pub struct MirrorSnapshot {
+pub(crate) struct MirrorSnapshot {
     /// The files, by journal name.
     pub files: BTreeMap<JournalName, FileStatus>,
     /// Files that match the pattern and are not mirrored, by name (escaped), and why; of very many only the first.
@@ -82,14 +82,14 @@ pub struct MirrorSnapshot {
 impl MirrorSnapshot {
     /// Bytes that are local and not durable in the cluster yet; without files that have stopped.
     #[must_use]
-    pub fn lag_bytes(&self) -> u64 {
+    pub(crate) fn lag_bytes(&self) -> u64 {
         let running = self.files.values().filter(|file| !is_stopped(file));
         running.map(FileStatus::lag_bytes).sum()
     }
 
     /// Bytes that are fsynced by a majority.
     #[must_use]
-    pub fn durable_bytes(&self) -> u64 {
+    pub(crate) fn durable_bytes(&self) -> u64 {
         self.files.values().map(|file| file.durable.0).sum()
     }
 }

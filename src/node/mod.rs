@@ -6,10 +6,10 @@
 mod access;
 mod adoption;
 mod append;
-pub mod backup;
+pub(crate) mod backup;
 mod backup_images;
 mod bootstrap;
-pub mod config;
+pub(crate) mod config;
 mod context;
 mod corrupt_log;
 mod disk;
@@ -22,7 +22,7 @@ mod memory;
 mod metrics;
 mod overview;
 mod peer_port;
-pub mod recover;
+pub(crate) mod recover;
 mod rehearsals;
 mod renewals;
 mod router;
@@ -38,15 +38,14 @@ use std::{future::Future, path::PathBuf, sync::Arc, time::Duration};
 pub(crate) use access::foreign_name;
 pub use config::NodeConfig;
 use context::{ActiveNode, NodeContext, Phase};
-pub use disk::DiskLimits;
 #[cfg(feature = "cli")]
 pub(crate) use history::{
     feed::{ArchiveFeed, Stamp, Volumes},
     readers::Reading,
 };
-pub use metrics::METRICS_CONTENT_TYPE;
+pub(crate) use metrics::METRICS_CONTENT_TYPE;
 use prometheus_client::registry::Registry;
-pub use rehearsals::Rehearsals;
+pub(crate) use rehearsals::Rehearsals;
 
 use crate::{
     env::{task, time},

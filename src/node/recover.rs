@@ -31,7 +31,7 @@ const STATE_BYTES: usize = 32 << 20;
 
 /// Why a directory cannot be recovered. Nothing has changed then.
 #[derive(Debug, thiserror::Error)]
-pub enum RecoverError {
+pub(crate) enum RecoverError {
     /// There is no node's data directory.
     #[error("{} is not a data directory of a node: it has no IDENTITY file", .0.display())]
     NoNode(PathBuf),
@@ -249,7 +249,7 @@ async fn has_caught_up(dir: &Arc<DataDir>) -> Result<bool, StorageError> {
 
 /// The data directory of a node that does not run; locked until dropped.
 #[derive(Debug)]
-pub struct StoppedNode {
+pub(crate) struct StoppedNode {
     dir: Arc<DataDir>,
     readable: Readable,
     identity: Identity,
@@ -267,7 +267,7 @@ impl StoppedNode {
     ///
     /// # Errors
     /// `NoNode`, `NotAMember`; `Storage`, for instance while the node runs; `Read`.
-    pub async fn open(path: &Path) -> Result<Self, RecoverError> {
+    pub(crate) async fn open(path: &Path) -> Result<Self, RecoverError> {
         Self::read(path, DataDir::open_to_recover).await
     }
 
@@ -275,7 +275,7 @@ impl StoppedNode {
     ///
     /// # Errors
     /// As for [`StoppedNode::open`].
-    pub async fn look_at(path: &Path) -> Result<Self, RecoverError> {
+    pub(crate) async fn look_at(path: &Path) -> Result<Self, RecoverError> {
         Self::read(path, DataDir::open_to_read).await
     }
 
@@ -342,19 +342,19 @@ impl StoppedNode {
 
     /// The directory.
     #[must_use]
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         self.dir.path()
     }
 
     /// The node's number.
     #[must_use]
-    pub fn node(&self) -> NodeId {
+    pub(crate) fn node(&self) -> NodeId {
         NodeId(self.identity.node_id)
     }
 
     /// The cluster that the data come from. After an interrupted recovery that is still the lost one.
     #[must_use]
-    pub fn cluster(&self) -> ClusterId {
+    pub(crate) fn cluster(&self) -> ClusterId {
         let lost = self
             .identity
             .recovery
@@ -364,25 +364,25 @@ impl StoppedNode {
 
     /// What is damaged of the log, if anything: it ends there, whatever follows.
     #[must_use]
-    pub fn damage(&self) -> Option<&str> {
+    pub(crate) fn damage(&self) -> Option<&str> {
         self.readable.damage.as_deref()
     }
 
     /// How far the log goes.
     #[must_use]
-    pub fn position(&self) -> Position {
+    pub(crate) fn position(&self) -> Position {
         Position(self.last)
     }
 
     /// When the newest entries were written, in milliseconds since 1970; 0 if none says so.
     #[must_use]
-    pub fn written_at_unix_ms(&self) -> u64 {
+    pub(crate) fn written_at_unix_ms(&self) -> u64 {
         self.written_at_unix_ms
     }
 
     /// The records, with the whole log applied: what the new cluster begins with.
     #[must_use]
-    pub fn state(&self) -> &State {
+    pub(crate) fn state(&self) -> &State {
         &self.state
     }
 
@@ -390,7 +390,7 @@ impl StoppedNode {
     ///
     /// # Errors
     /// `Storage` or `Read`: then another recovery of the directory finishes this one.
-    pub async fn recover(self) -> Result<ClusterId, RecoverError> {
+    pub(crate) async fn recover(self) -> Result<ClusterId, RecoverError> {
         let path = self.dir.path().to_owned();
         let member = self.state.member(self.node()).cloned();
         let member = member.ok_or_else(|| RecoverError::NotAMember {

@@ -67,7 +67,7 @@ impl Switchover<'_> {
                 Some(SwitchoverStage::Cancelled) => {
                     return Err(self.refusal(&format!(
                         "host {silent} did not confirm the switchover in time, so nothing was \
-                         stopped. That host is unreachable, is not ready, or runs release 0.1.0"
+                         stopped. That host is unreachable, or is not ready"
                     )));
                 }
                 Some(SwitchoverStage::Accepted) => silent = from,

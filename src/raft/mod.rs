@@ -58,12 +58,11 @@ mod worker_changes;
 
 pub use connection::{FIRST_BYTE, Handshake};
 pub use disks::{Disks, NoNewData};
-pub use group::{Group, GroupOptions, ProposeError, Proposed, StartError, StatusChanges};
+pub use group::{Group, GroupOptions, ProposeError, Proposed, StartError};
 #[cfg(feature = "cli")]
 pub(crate) use image::mark_of_image;
 pub use image::{end_of_image, make_image};
-pub use peers::{PeerBook, PeerIdentity, replaced};
-pub use promises::LostPromise;
+pub use peers::{PeerIdentity, replaced};
 pub(crate) use promises::{give_up_log, last_lost, remembered_members, remembers_others};
 pub use service::RaftService;
 pub use snapshot::checksum;
@@ -71,7 +70,7 @@ pub use state_check::StateVerdict;
 pub use state_machine::StateView;
 pub use status::{GroupStatus, MemberProgress, Role};
 pub(crate) use stopped::begin_restored;
-pub use stopped::{StoppedGroup, begin_alone, prepare_refill};
+pub use stopped::{StoppedGroup, prepare_refill};
 
 use state_machine::StateMachine;
 use types::TypeConfig;

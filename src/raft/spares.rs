@@ -117,7 +117,9 @@ impl Preparer {
             self.allowed_bytes = rest;
             let began = Instant::now();
             match self.with(ZeroFill::step).await {
-                Some(true) => time::sleep(began.elapsed() * RESTS).await,
+                Some(true) => {
+                    time::sleep(time::rest_after(began.elapsed(), RESTS, time::LONGEST_WAIT)).await
+                }
                 Some(false) => return,
                 None => {
                     self.allowed_bytes = 0;

@@ -21,7 +21,7 @@ use crate::{
 /// First byte of every key. Persisted: never renumber, never reuse.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub enum KeyKind {
+pub(crate) enum KeyKind {
     /// A journal's record.
     Journal = 1,
     /// Bytes of a journal.
@@ -43,7 +43,7 @@ pub enum KeyKind {
 /// Single records. Persisted: never renumber, never reuse.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
-pub enum MetaItem {
+pub(crate) enum MetaItem {
     /// The counters of the state.
     Counters = 1,
     /// The applied log id and the membership.
@@ -54,7 +54,7 @@ pub enum MetaItem {
 
 /// A key, decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Key {
+pub(crate) enum Key {
     /// A journal's record.
     Journal(JournalId),
     /// The bytes of a journal that begin at this offset.
@@ -76,7 +76,7 @@ pub enum Key {
 impl Key {
     /// The key's bytes.
     #[must_use]
-    pub fn encode(self, group: GroupId) -> Vec<u8> {
+    pub(crate) fn encode(self, group: GroupId) -> Vec<u8> {
         let (kind, numbers): (KeyKind, &[u64]) = match &self {
             Self::Journal(id) => (KeyKind::Journal, &[id.0]),
             Self::Chunk(id, at) => (KeyKind::Chunk, &[id.0, at.0]),
@@ -102,7 +102,7 @@ impl Key {
 
     /// The common beginning of all keys of a kind.
     #[must_use]
-    pub fn prefix(kind: KeyKind, group: GroupId) -> Vec<u8> {
+    pub(crate) fn prefix(kind: KeyKind, group: GroupId) -> Vec<u8> {
         let mut key = Vec::with_capacity(29);
         key.push(kind as u8);
         key.extend_from_slice(&group.0.to_be_bytes());
@@ -113,7 +113,7 @@ impl Key {
     ///
     /// # Errors
     /// When the bytes are not a key: wrong kind or length.
-    pub fn decode(raw: &[u8]) -> Result<(GroupId, Self), CodecError> {
+    pub(crate) fn decode(raw: &[u8]) -> Result<(GroupId, Self), CodecError> {
         let bad = || {
             CodecError::damaged(
                 "key",

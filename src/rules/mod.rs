@@ -5,34 +5,35 @@
 
 #[cfg(test)]
 mod bench;
-pub mod checkpoint;
-pub mod commands;
+pub(crate) mod checkpoint;
+pub(crate) mod commands;
 pub(crate) mod deploys;
 pub(crate) mod fold;
 #[cfg(test)]
 mod golden;
 pub(crate) mod history;
 pub(crate) mod job;
-pub mod journal;
-pub mod key;
+pub(crate) mod journal;
+pub(crate) mod key;
 pub(crate) mod lease;
-pub mod legacy;
-pub mod member;
-pub mod recovery_line;
-pub mod retention;
+pub(crate) mod legacy;
+pub(crate) mod member;
+pub(crate) mod recovery_line;
+pub(crate) mod retention;
 #[cfg(test)]
 mod samples;
-pub mod state;
-pub mod value;
+pub(crate) mod state;
+pub(crate) mod value;
 #[cfg(test)]
 mod wire_tests;
-pub mod worker;
+pub(crate) mod worker;
 
-pub use checkpoint::Checkpoint;
+pub(crate) use checkpoint::Checkpoint;
 pub use commands::*;
-pub use journal::Journal;
-pub use member::Member;
-pub use recovery_line::Line;
-pub use retention::JobRecord;
-pub use state::{State, StoreChange};
-pub use worker::Worker;
+pub(crate) use journal::Journal;
+pub(crate) use member::Member;
+pub(crate) use recovery_line::Line;
+pub(crate) use retention::JobRecord;
+pub use state::State;
+pub(crate) use state::StoreChange;
+pub(crate) use worker::Worker;

@@ -28,7 +28,7 @@ use crate::{
 /// A lease that cannot be released in this time is left to run out.
 const RELEASE_WITHIN: Duration = Duration::from_secs(2);
 
-/// Servers of release 0.1.0 refuse reports until all are upgraded.
+/// The pause after a report that has failed.
 const REPORT_AGAIN_AFTER: Duration = Duration::from_secs(2);
 
 impl Claim {

@@ -107,7 +107,7 @@ fn ssh_arguments(destination: &str) -> Vec<String> {
 }
 
 fn hex(bytes: &[u8]) -> String {
-    Vec::from_iter(bytes.iter().map(|it| format!("{it:02x}"))).concat()
+    data_encoding::HEXLOWER.encode(bytes)
 }
 
 /// What `--dry-run` prints.

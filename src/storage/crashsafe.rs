@@ -7,7 +7,7 @@ use crate::env::fs;
 
 /// Replaces the content of `path`, or creates it. When this returns, the new content is durable; a crash before that
 /// leaves the old content, or the new. Not for two writers at once.
-pub fn replace(path: &Path, bytes: &[u8]) -> Result<(), StorageError> {
+pub(crate) fn replace(path: &Path, bytes: &[u8]) -> Result<(), StorageError> {
     let temporary = temporary_name(path);
     let file = fs::open_or_create(&temporary).map_err(StorageError::io("create", &temporary))?;
     file.set_len(0)
@@ -18,7 +18,7 @@ pub fn replace(path: &Path, bytes: &[u8]) -> Result<(), StorageError> {
 }
 
 /// Reads `path`; `None` if there is no such file.
-pub fn read(path: &Path) -> Result<Option<Vec<u8>>, StorageError> {
+pub(crate) fn read(path: &Path) -> Result<Option<Vec<u8>>, StorageError> {
     if !fs::exists(path).map_err(StorageError::io("check for the existence of", path))? {
         return Ok(None);
     }
@@ -28,12 +28,12 @@ pub fn read(path: &Path) -> Result<Option<Vec<u8>>, StorageError> {
 }
 
 /// Removes a directory with all that is in it; does nothing if there is none.
-pub fn remove_dir(path: &Path) -> Result<(), StorageError> {
+pub(crate) fn remove_dir(path: &Path) -> Result<(), StorageError> {
     fs::unless_missing(fs::remove_dir_all(path)).map_err(StorageError::io("remove", path))
 }
 
 /// Makes the creation, renaming or removal of `path` durable.
-pub fn sync_parent(path: &Path) -> Result<(), StorageError> {
+pub(crate) fn sync_parent(path: &Path) -> Result<(), StorageError> {
     let parent = fs::parent_dir(path);
     fs::sync_dir(parent).map_err(StorageError::io("sync directory", parent))
 }

@@ -8,16 +8,15 @@
 //! | [`gate`] | the first failed write or sync ends all writing, for good |
 //! | [`crashsafe`] | replacing a small file so that a crash leaves the old or the new one |
 
-pub mod crashsafe;
-pub mod error;
-pub mod gate;
-pub mod identity;
+pub(crate) mod crashsafe;
+pub(crate) mod error;
+pub(crate) mod gate;
+pub(crate) mod identity;
 pub(crate) mod running_reads;
 pub mod state;
-pub mod wal;
+pub(crate) mod wal;
 
 pub use error::StorageError;
 pub(crate) use error::{disk_failed, is_corrupt_read};
-pub use gate::WriteGate;
-pub use identity::{DataDir, Identity};
-pub use state::{StateBatch, StateStore};
+pub(crate) use gate::WriteGate;
+pub(crate) use identity::{DataDir, Identity};

@@ -1,7 +1,7 @@
 //! `codec::evlog`.
 
 use bytes::{Bytes, BytesMut};
-use dos_cluster::codec::evlog::{Entry, EventError, EventReader, Tail, encode};
+use dos_cluster::internals::codec::evlog::{Entry, EventError, EventReader, Tail, encode};
 
 use crate::{input, memory};
 

@@ -1,7 +1,7 @@
 //! `codec::legacy`.
 
 use bytes::Bytes;
-use dos_cluster::codec::legacy::{
+use dos_cluster::internals::codec::legacy::{
     FrameFault, Listed, Number, REPLY_BYTES_MAX, REQUEST_BYTES_KEPT, REQUEST_BYTES_MAX, Reply,
     Request, RequestFault, RequestReader, listing,
 };

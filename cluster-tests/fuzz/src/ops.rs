@@ -1,7 +1,7 @@
 //! `codec::ops`.
 
 use bytes::{Bytes, BytesMut};
-use dos_cluster::codec::ops::{OpError, OpReader, Record, Tail, encode};
+use dos_cluster::internals::codec::ops::{OpError, OpReader, Record, Tail, encode};
 
 use crate::{input, memory};
 

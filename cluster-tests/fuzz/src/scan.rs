@@ -2,12 +2,15 @@
 
 use bytes::Bytes;
 use dos_cluster::{
-    codec::{
-        evlog::Event,
-        ops::{Op, Record},
+    domain::Offset,
+    internals::{
+        CheckpointIds,
+        codec::{
+            evlog::Event,
+            ops::{Op, Record},
+        },
+        rules::{CheckpointIdsScan, EventLogScan, Finding, Scan},
     },
-    domain::{Offset, legacy::CheckpointIds},
-    rules::legacy::scan::{CheckpointIdsScan, EventLogScan, Finding, Scan},
 };
 
 use crate::{event_log, input, memory, ops};

@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use dos_cluster::env::fs;
+use dos_cluster::internals::env::fs;
 
 /// What happens to a node's disk before its next start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use dos_cluster::{
+use dos_cluster::internals::{
     env::fs,
     storage::{StorageError, state},
 };

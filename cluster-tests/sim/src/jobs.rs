@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use dos_cluster::{
     client::{Client, ClientError, ErrorKind, Floor, RemoveOptions, RollbackOptions},
-    codec::wire::checkpoint_id_to_pb,
     domain::{CheckpointId, Epoch, JobName, Rejected, WorkerRef},
+    internals::codec::wire::checkpoint_id_to_pb,
 };
 use dos_jepsen::{
     Event,

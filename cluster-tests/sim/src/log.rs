@@ -36,7 +36,10 @@ impl io::Write for Search {
     /// Is given a whole line at a time.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(line);
-        if ["corrupt", "damaged", "differ"].iter().any(|it| text.contains(it)) {
+        if ["corrupt", "damaged", "differ"]
+            .iter()
+            .any(|it| text.contains(it))
+        {
             let mut found = DAMAGE.lock().unwrap_or_else(PoisonError::into_inner);
             if found.len() < DAMAGE_MAX {
                 found.push(text.trim().to_owned());

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use dos_cluster::{
     client::{Client, ClientError},
-    codec::ops::Op,
     domain::WorkerRef,
+    internals::codec::ops::Op,
 };
 use dos_jepsen::{
     Event,

@@ -2,9 +2,9 @@
 
 use std::{cell::RefCell, future::pending, panic::AssertUnwindSafe, time::Duration};
 
-use dos_cluster::{
+use dos_cluster::internals::{
     env::{rng, task::canary},
-    node::{Node, NodeConfig, config::LegacyListen},
+    node::{LegacyListen, Node, NodeConfig},
 };
 use dos_jepsen::workload::Phase;
 use turmoil::Sim;

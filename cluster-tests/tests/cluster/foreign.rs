@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dos_cluster::{
-    env::net::{ChannelOptions, channel},
+    internals::env::net::{ChannelOptions, channel},
     pb::{self, raft_client::RaftClient},
 };
 use dos_cluster_tests::{

@@ -13,7 +13,7 @@ const MIB: u64 = 1 << 20;
 const REMOVE: [&str; 5] = ["worker", "rm", "job/old", "--now", "--yes"];
 
 fn free_bytes(dir: &Path) -> u64 {
-    dos_cluster::env::fs::available_bytes(dir).unwrap()
+    dos_cluster::internals::env::fs::available_bytes(dir).unwrap()
 }
 
 /// One server with 200 MiB, which is full when less than 20 MiB are free.
@@ -42,7 +42,7 @@ async fn a_disk_that_fills_after_a_snapshot_of_the_last_entry_gets_its_log_back(
 
     let node = &cluster.nodes[0];
     let ballast_bytes = free_bytes(&node.on_disk("state")) - 18 * MIB;
-    dos_cluster::env::fs::set_aside(&node.on_disk("ballast"), ballast_bytes).unwrap();
+    dos_cluster::internals::env::fs::set_aside(&node.on_disk("ballast"), ballast_bytes).unwrap();
     eventually("the log is purged", SETTLE_WITHIN, async || {
         let status = cluster.status(0).await?;
         check(status.purged_index == status.last_log_index, || {
@@ -81,7 +81,7 @@ async fn a_full_disk_gets_back_a_quarter_of_its_small_commits() {
     eventually("the log is purged", SETTLE_WITHIN, async || {
         let status = cluster.status(0).await?;
         ballast_bytes += free_bytes(&state).saturating_sub(18 * MIB);
-        dos_cluster::env::fs::set_aside(&ballast, ballast_bytes).unwrap();
+        dos_cluster::internals::env::fs::set_aside(&ballast, ballast_bytes).unwrap();
         let is_purged = status.purged_index == status.last_log_index;
         check(is_purged && status.log_bytes <= 4 * MIB, || {
             format!("{status:?}")
@@ -130,7 +130,10 @@ async fn a_short_absence_costs_no_snapshot_and_an_idle_log_keeps_no_spares() {
 
     let log = cluster.nodes[next].data_dir.join("log");
     eventually("the spares are gone", 2 * SETTLE_WITHIN, async || {
-        let names = format!("{:?}", dos_cluster::env::fs::list_dir(&log).unwrap());
+        let names = format!(
+            "{:?}",
+            dos_cluster::internals::env::fs::list_dir(&log).unwrap()
+        );
         check(!names.contains("spare"), || names)
     })
     .await;

@@ -7,12 +7,11 @@ use std::{
     time::SystemTime,
 };
 
-use dos_cluster::{
+use dos_cluster::internals::{
     rules::{Command, OpenWorker},
     storage::{
-        identity::{DataDir, OldData},
+        DataDir, OldData, Vote,
         state::{self, StateBatch},
-        wal::Vote,
     },
 };
 

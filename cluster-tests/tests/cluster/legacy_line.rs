@@ -4,7 +4,7 @@
 use std::{path::Path, time::Duration};
 
 use bytes::{Bytes, BytesMut};
-use dos_cluster::codec::{
+use dos_cluster::internals::codec::{
     evlog::{self, Event},
     ops::{self, Op, OpRecord},
 };

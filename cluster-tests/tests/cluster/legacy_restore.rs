@@ -5,11 +5,11 @@ use std::{collections::BTreeMap, path::Path, time::Duration};
 use bytes::{Bytes, BytesMut};
 use dos_cluster::{
     client::{AppendOptions, AppendStream, Floor},
-    codec::{
+    domain::{Epoch, JournalKind},
+    internals::codec::{
         evlog::{self, Event},
         ops::{self, Op, OpRecord},
     },
-    domain::{Epoch, JournalKind},
 };
 use dos_cluster_tests::{CliOutput, TestCluster, legacy::LegacyClient, phase};
 

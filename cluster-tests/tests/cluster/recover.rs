@@ -2,7 +2,7 @@
 
 use std::{os::unix::fs::FileExt, path::Path};
 
-use dos_cluster::node::recover::Position;
+use dos_cluster::internals::node::Position;
 use dos_cluster_tests::{
     CliOutput, Load, LoadOptions, TestCluster, cli, cli_with_stdin, cluster::SETTLE_WITHIN,
     eventually, pattern, phase, raw, wait,

@@ -14,8 +14,8 @@ use dos_cluster::{
         AppendOptions, AppendStream, Job, JobWorker, ResumeOptions,
         restore::{JobRestoreOptions, RestoreOptions, RestoreProgress},
     },
-    codec::ops::{Op, OpRecord, encode},
     domain::{Epoch, JournalKind, Offset},
+    internals::codec::ops::{Op, OpRecord, encode},
 };
 use dos_cluster_tests::{
     CliOutput, TestCluster, cli, eventually, pattern, phase, raw, wait::check,

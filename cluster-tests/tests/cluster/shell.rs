@@ -131,7 +131,7 @@ async fn a_rotation_with_prune_keeps_the_recovery_line_and_one_with_rm_warns() {
     let unasked = dos(&cluster, "journal rm job/w2/old").await;
     let _ = unasked.exits_with(4, &["nothing was changed", "--yes"]);
     let as_of_an_older_client = dos_cluster::pb::DeleteJournal {
-        journal: Some(dos_cluster::codec::wire::journal_to_pb(
+        journal: Some(dos_cluster::internals::codec::wire::journal_to_pb(
             &"job/w2/old".parse().unwrap(),
         )),
         consent: None,

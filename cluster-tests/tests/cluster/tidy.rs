@@ -7,18 +7,19 @@ use std::{
 
 /// Modules of `src`, by floor.
 const FLOORS: [&[&str]; 8] = [
-    &["domain", "codec", "pb", "health", "planted", "quote"],
+    &[
+        "domain", "codec", "pb", "health", "planted", "quote", "rules",
+    ],
     &["env", "storage"],
     &["raft"],
     &["node"],
-    &["client", "gateway", "run"],
+    &["client", "gateway", "mirror", "run", "volume"],
     &["console"],
-    &["backup", "ca", "operations", "rehearsal", "ssh", "tools"],
+    &["backup", "ca", "operations", "ssh", "tools"],
     &["cli"],
 ];
-/// Workers link the client without the server: it stands on floor 0 and the door to the outside world. It is listed with floor 4 because
-/// no floor of the server uses it.
-const CLIENT_MAY_USE: &[&str] = &["domain", "codec", "pb", "planted", "quote", "env", "client"];
+/// All that a worker links. These use only each other. The client is listed with floor 4 because no floor of the server uses it.
+const LIBRARY: &[&str] = &["domain", "codec", "pb", "planted", "quote", "env", "client"];
 const LINES_MAX: usize = 800;
 /// Tests are lists: a little more is still read with ease.
 const TEST_LINES_MAX: usize = 1000;
@@ -88,14 +89,31 @@ fn upward(module: &str, source: &str) -> Vec<String> {
     };
     let used = modules_used(source).into_iter();
     let bad = used.filter(|used| match floor(used) {
-        _ if module == "client" => {
-            floor(used).is_some() && !CLIENT_MAY_USE.contains(&used.as_str())
-        }
+        Some(_) if LIBRARY.contains(&module) && !LIBRARY.contains(&used.as_str()) => true,
         _ if module == "domain" && used == "codec" => true,
         Some(floor) => floor > own,
         None => false,
     });
     bad.map(|used| format!("{module} (floor {own}) uses crate::{used}"))
+        .collect()
+}
+
+/// Lines that belong elsewhere. Only `lib.rs` asks for a feature, unless a folder has a library that the feature brings. Only the
+/// rules that replay old logs ask for a cluster version that no server has any more.
+fn misplaced(module: &str, source: &str) -> Vec<String> {
+    const WHOLE: [&str; 6] = ["client", "codec", "domain", "mirror", "rules", "volume"];
+    const OLD_VERSIONS: &str = "RETENTION FOLDING PRUNING AGREED_TIME LEASES HISTORY BOOKMARKS CONTROL DATING PIECES DEPLOYS XATTRS JOBS ROLLBACKS";
+    let is_misplaced = |line: &&str| {
+        let asks_feature = line.contains("feature = ") && !line.contains("all(test, ");
+        let version = line
+            .split_once("ClusterVersion::")
+            .and_then(|it| identifier(it.1));
+        let asks_old = version.is_some_and(|it| OLD_VERSIONS.split(' ').any(|old| old == it));
+        asks_feature && WHOLE.contains(&module) || asks_old && module != "rules"
+    };
+    let lines = source.lines().map(without_comment).filter(is_misplaced);
+    lines
+        .map(|it| format!("misplaced: {}", it.trim()))
         .collect()
 }
 
@@ -113,7 +131,7 @@ fn sources(dir: &Path, found: &mut Vec<PathBuf>) {
 /// Tests of a floor may look down from a floor above: the client's are run against real nodes.
 fn is_test(path: &Path) -> bool {
     path.iter()
-        .any(|part| part == "tests" || part == "tests.rs")
+        .any(|part| part == "tests" || part == "tests.rs" || part == "testing")
 }
 
 #[test]
@@ -130,14 +148,16 @@ fn imports_go_down_only_and_no_file_is_too_long() {
         let module = first.strip_suffix(".rs").unwrap_or(first);
         match floor(module) {
             Some(floor) => drop(floors_seen.insert(floor)),
-            None if ["lib", "main", "docs"].contains(&module) => {}
+            None if ["lib", "main", "docs", "internals"].contains(&module) => {}
             None => faults.push(format!(
                 "src/{}: {module} is on no floor",
                 relative.display()
             )),
         }
         if !is_test(relative) {
-            let faulty = upward(module, &source).into_iter();
+            let faulty = upward(module, &source)
+                .into_iter()
+                .chain(misplaced(module, &source));
             faults.extend(faulty.map(|fault| format!("src/{}: {fault}", relative.display())));
         }
         let (lines, lines_max) = (
@@ -201,4 +221,19 @@ fn an_upward_import_is_found_however_it_is_written() {
     );
     assert_eq!(upward("domain", "use crate::codec::wire;").len(), 1);
     assert_eq!(upward("domain", "use crate::env::time;").len(), 1);
+    assert_eq!(upward("codec", "use crate::rules::State;").len(), 1);
+    assert_eq!(upward("client", "use crate::volume::VolumeCopy;").len(), 1);
+}
+
+#[test]
+fn a_feature_within_a_folder_and_a_gate_for_an_old_version_are_found() {
+    assert_eq!(misplaced("client", "#[cfg(feature = \"cli\")]").len(), 1);
+    let gate = "if version >= ClusterVersion::JOBS {";
+    assert_eq!(
+        [
+            misplaced("node", gate).len(),
+            misplaced("rules", gate).len()
+        ],
+        [1, 0]
+    );
 }

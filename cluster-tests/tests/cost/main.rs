@@ -2,7 +2,7 @@
 //! command to the store. The bounds leave room for half as much again; a step that copies or allocates twice fails.
 #![expect(clippy::unwrap_used, reason = "a test: a failure is a panic")]
 
-use dos_cluster::storage::state;
+use dos_cluster::internals::storage::state;
 use dos_cluster_tests::appends::Appends;
 
 const BATCHES: u32 = 50;

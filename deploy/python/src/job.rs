@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, path::PathBuf};
 
 use dos_cluster::{
     client::{self, Consumer, CopyPoint, Floor, ResumeOptions, RollbackOptions},
-    codec::wire::checkpoint_id_from_pb,
     domain::{CheckpointId, WorkerName},
+    internals::codec::wire::checkpoint_id_from_pb,
 };
 use pyo3::prelude::*;
 

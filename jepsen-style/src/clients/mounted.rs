@@ -234,7 +234,7 @@ pub fn work(name: &str, dir: &Path, seed: u64, answer_at: Option<SocketAddr>) ->
             path,
             change: change.clone(),
         });
-        let file = dos_cluster::env::fs::open_or_create(&there)?;
+        let file = dos_cluster::internals::env::fs::open_or_create(&there)?;
         match change {
             Change::Write { at, bytes } => file.write_all_at(&bytes.0, at)?,
             Change::SetLength(length) => file.set_len(length)?,

@@ -63,7 +63,7 @@ struct Pair {
 
 /// Has a thread of the program print that it runs. That needs no file, so only the guard can stop it.
 pub(super) fn show_life() -> io::Result<()> {
-    let life = dos_cluster::env::rng::u64();
+    let life = dos_cluster::internals::env::rng::u64();
     let print = move || {
         loop {
             println!("{ALIVE} {life}");
@@ -333,6 +333,8 @@ fn cut_off_in_repair(disk: &Disk) -> Result<()> {
     while Instant::now() < until && !disk.path().join("dir/.dos/store/repairing").exists() {
         std::thread::sleep(Duration::from_millis(1));
     }
-    std::thread::sleep(Duration::from_millis(dos_cluster::env::rng::u64() % 40));
+    std::thread::sleep(Duration::from_millis(
+        dos_cluster::internals::env::rng::u64() % 40,
+    ));
     switch.cut()
 }

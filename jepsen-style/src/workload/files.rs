@@ -13,7 +13,7 @@ use dos_cluster::{
         restore::RestoreOptions,
     },
     domain::{CheckpointId, Rejected, RestorePoint, WorkerRef},
-    env::fs,
+    internals::env::fs,
 };
 use tokio::time::sleep;
 

@@ -8,7 +8,7 @@
 //! | [`files`] | a worker with files, which dies and is restored |
 //!
 //! Workloads run in a [`tokio::task::LocalSet`]. A simulation must repeat from its seed, so they take randomness only from
-//! [`Load::dice`], time only from tokio, and files and sockets only from `dos_cluster::env`.
+//! [`Load::dice`], time only from tokio, and files and sockets only from `dos_cluster::internals::env`.
 
 pub mod files;
 pub mod reader;

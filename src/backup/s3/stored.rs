@@ -12,6 +12,7 @@ use crate::{
     env::rng,
     node::backup::{FileEntry, Manifest, NotRead},
 };
+use data_encoding::HEXLOWER;
 
 /// Files are cut into pieces of this size; part of the format. A piece fits into memory, so its hash is known before it is sent, and
 /// an interrupted backup leaves no multipart upload behind.
@@ -31,17 +32,15 @@ impl Hash {
     }
 
     pub(in crate::backup) fn parse(text: &str) -> Option<Self> {
-        let mut hash = Self([0; 32]);
-        for (at, byte) in hash.0.iter_mut().enumerate() {
-            *byte = u8::from_str_radix(text.get(2 * at..2 * at + 2)?, 16).ok()?;
-        }
-        (hash.to_string() == text).then_some(hash)
+        Some(Self(
+            HEXLOWER.decode(text.as_bytes()).ok()?.try_into().ok()?,
+        ))
     }
 }
 
 impl fmt::Display for Hash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        HEXLOWER.encode_write(&self.0, f)
     }
 }
 

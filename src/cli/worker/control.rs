@@ -254,10 +254,7 @@ impl Control {
                     warn(format!("warning: {doubt}"));
                 }
             } else if lease.serves() && doubt_from.take_if(|it| Instant::now() >= *it).is_some() {
-                warn(format!(
-                    "note: {host} has not reacted yet; if its `run` is older than release 0.3.0, \
-                     stop it by hand"
-                ));
+                warn(format!("note: {host} has not reacted yet"));
             }
         }
     }

@@ -101,7 +101,7 @@ pub enum AppendPhase {
 
 /// The offset up to which a stream's bytes lead to the removal of files, so that a full cluster takes them. Clones share it.
 #[derive(Debug, Clone, Default)]
-pub(super) struct MakesRoom(Arc<AtomicU64>);
+pub(crate) struct MakesRoom(Arc<AtomicU64>);
 
 impl MakesRoom {
     pub(super) fn until(&self) -> Offset {

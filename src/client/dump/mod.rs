@@ -21,7 +21,7 @@ const LENGTH_BYTES: u64 = 4;
 
 /// Options of a dump.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct DumpOptions {
+pub(crate) struct DumpOptions {
     /// Apply nothing, even if there is a target (`-n`).
     pub parse_only: bool,
     /// Print a line for each record (`-v`).
@@ -30,7 +30,7 @@ pub struct DumpOptions {
 
 /// The result of a dump. Counts are records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct DumpSummary {
+pub(crate) struct DumpSummary {
     /// All complete records.
     pub records: u64,
     /// Records with an unknown version or op, which were skipped.
@@ -45,14 +45,14 @@ pub struct DumpSummary {
 
 impl DumpSummary {
     /// Whether the exit code is 0: no record was torn after its length field, and none was refused.
-    pub fn succeeded(&self) -> bool {
+    pub(crate) fn succeeded(&self) -> bool {
         self.refused == 0 && cut_body(self.tail).is_none()
     }
 }
 
 /// Why a dump stopped. The records before that are printed, and applied if asked.
 #[derive(Debug, thiserror::Error)]
-pub enum DumpError {
+pub(crate) enum DumpError {
     /// The journal file cannot be read.
     #[error("cannot read the journal: {0}")]
     Read(#[source] io::Error),
@@ -74,7 +74,7 @@ pub enum DumpError {
 ///
 /// # Errors
 /// See [`DumpError`]. A torn tail and refused paths are not errors: see [`DumpSummary::succeeded`].
-pub fn dump(
+pub(crate) fn dump(
     mut journal: impl Read,
     options: DumpOptions,
     target: Option<PathMap>,

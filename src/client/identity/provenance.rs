@@ -24,9 +24,9 @@ pub(crate) struct Provenance {
     /// The id of the cluster.
     pub(crate) cluster: Option<String>,
     /// The last restore, open or fold, by this machine's clock. Of a volume: the last takeover, by a server's.
-    pub(in crate::client) current_at_unix_ms: Option<u64>,
+    pub(crate) current_at_unix_ms: Option<u64>,
     /// The epoch and the checkpoint of the restore that made the directory, if it went back to a checkpoint.
-    pub(in crate::client) rolled_back: Option<(Epoch, CheckpointId)>,
+    pub(crate) rolled_back: Option<(Epoch, CheckpointId)>,
     /// Of a volume: the id of its journal, which is another one after a removal.
     pub(crate) journal: Option<u64>,
     /// Of a volume: the epoch that this host has taken last.

@@ -83,7 +83,7 @@ impl Client {
             .0)
     }
 
-    /// Says something about a host's copy of a worker, or about its program. Fails while a server has an earlier release.
+    /// Says something about a host's copy of a worker, or about its program.
     pub(crate) async fn report_copy(
         &self,
         worker: &WorkerRef,
@@ -140,7 +140,7 @@ impl Client {
         unary!(self, plan, WorkersClient.report_repair(request)).map(drop)
     }
 
-    /// Notes a runner's deploy, or else the current one. Fails while a server has an earlier release.
+    /// Notes a runner's deploy, or else the current one.
     pub(crate) async fn note_deploy(
         &self,
         worker: &WorkerRef,

@@ -1,4 +1,4 @@
-//! The client's half of a worker's [lease](crate::rules::lease).
+//! The client's half of a worker's lease.
 //!
 //! ```text
 //! calls       the calls about a lease           watch     follows a lease, and the journal's end

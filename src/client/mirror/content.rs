@@ -74,7 +74,7 @@ pub(crate) async fn stat(
 
 /// The first difference between a file and its journal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::client) struct Difference {
+pub(crate) struct Difference {
     /// The first byte that differs.
     pub(crate) at: Offset,
     /// CRC-32C of the file's bytes around it.

@@ -14,14 +14,14 @@ use crate::codec::ops::{Op, OpRecord};
 
 mod path_map;
 
-pub use path_map::PathMap;
+pub(crate) use path_map::PathMap;
 
 /// Largest end of a file that a signed offset can express.
 pub(super) const FILE_BYTES_MAX: u64 = i64::MAX.cast_unsigned();
 
 /// The result of an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Applied {
+pub(crate) enum Applied {
     /// The file has the new length.
     SetLength,
     /// The bytes are in the file.
@@ -73,7 +73,7 @@ pub enum Refusal {
 
 /// Why an operation was not applied. The offsets are those of the records in the journal.
 #[derive(Debug, thiserror::Error)]
-pub enum ReplayError {
+pub(crate) enum ReplayError {
     /// The path is refused. Nothing was changed, except that empty parent directories may have been created; the replay may
     /// continue.
     #[error("op record at offset {offset}: `{}` is refused: {rule}", .path.escape_ascii())]
@@ -134,7 +134,7 @@ pub enum ReplayError {
 /// The first failed system call closes it for good. If it is dropped without [`finish`](Self::finish), the files must be
 /// considered not written.
 #[derive(Debug)]
-pub struct Replayer {
+pub(crate) struct Replayer {
     map: PathMap,
     files: Files,
     /// The last path, and what it means: most records change the same file as the one before.
@@ -144,7 +144,7 @@ pub struct Replayer {
 
 impl Replayer {
     /// Starts a replay into `map.root`, which must be a directory.
-    pub fn new(map: PathMap) -> Self {
+    pub(crate) fn new(map: PathMap) -> Self {
         let files = Files::new(map.root.clone());
         Self {
             map,
@@ -166,7 +166,7 @@ impl Replayer {
     ///
     /// # Errors
     /// [`ReplayError::RefusedPath`] and [`ReplayError::RefusedRange`] leave the replay open; every other error closes it.
-    pub fn apply(&mut self, offset: u64, record: &OpRecord) -> Result<Applied, ReplayError> {
+    pub(crate) fn apply(&mut self, offset: u64, record: &OpRecord) -> Result<Applied, ReplayError> {
         self.check_open()?;
         let path = record.op.path();
         let resolved = match self.last.take() {
@@ -207,7 +207,7 @@ impl Replayer {
     ///
     /// # Errors
     /// When one of them could not be synced, or the replay is closed.
-    pub fn finish(mut self) -> Result<(), ReplayError> {
+    pub(crate) fn finish(mut self) -> Result<(), ReplayError> {
         self.check_open()?;
         self.files
             .sync()

@@ -16,7 +16,7 @@ const COMPONENT_BYTES_MAX: usize = 255;
 /// rule with a relative old prefix applies to relative paths, which legacy workers use to remove files. Repeated slashes and `.`
 /// are ignored.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PathMap {
+pub(crate) struct PathMap {
     /// The target directory. Must be absolute if the new prefix of a rule is.
     pub root: PathBuf,
     /// The rules, as (old prefix, new prefix). A relative or empty new prefix is taken below `root`; an absolute one must lie
@@ -26,7 +26,7 @@ pub struct PathMap {
 
 impl PathMap {
     /// Makes a map without rules: every absolute path is refused.
-    pub fn new(root: PathBuf) -> Self {
+    pub(crate) fn new(root: PathBuf) -> Self {
         Self {
             root,
             rebase: Vec::new(),

@@ -20,54 +20,85 @@ pub(crate) fn source_of(worker: &WorkerRef) -> String {
     format!("{RUN_SOURCE}{plain}")
 }
 
-/// The mount points at or below a directory, given without links. None where the system does not list them.
+/// A line of the kernel's table of mounts, `mountinfo`.
+#[derive(Debug)]
+pub struct MountEntry {
+    /// `MAJOR:MINOR`.
+    pub device: String,
+    /// Where it is mounted.
+    pub point: PathBuf,
+    /// Whether this mount is read-only. Its file system may be writable elsewhere.
+    pub is_read_only: bool,
+    /// The type of its file system.
+    pub kind: String,
+    /// What is mounted.
+    pub source: String,
+    options: String,
+}
+
+impl MountEntry {
+    /// Parses a table, in which the topmost mount of a place comes last. A path need not be UTF-8.
+    #[must_use]
+    pub fn all_in(table: &[u8]) -> Vec<Self> {
+        table
+            .split(|it| *it == b'\n')
+            .filter_map(Self::parse)
+            .collect()
+    }
+
+    fn parse(line: &[u8]) -> Option<Self> {
+        let fields: Vec<_> = line.split(|it| *it == b' ').collect();
+        let text = |at: usize| Some(String::from_utf8_lossy(fields.get(at)?).into_owned());
+        let dash = fields.iter().position(|it| *it == b"-")?;
+        Some(Self {
+            device: text(2)?,
+            point: unescaped(fields.get(4)?),
+            is_read_only: fields.get(5)?.starts_with(b"ro"),
+            kind: text(dash + 1)?,
+            source: text(dash + 2)?,
+            options: text(dash + 3)?,
+        })
+    }
+}
+
+/// This process's mounts. None where the system does not list them.
+fn all() -> impl DoubleEndedIterator<Item = MountEntry> {
+    MountEntry::all_in(&fs::read(Path::new("/proc/self/mountinfo")).unwrap_or_default()).into_iter()
+}
+
+/// The mount points at or below a directory, given without links.
 pub(in crate::client) fn at_or_below(directory: &Path) -> Vec<PathBuf> {
-    let listed = fs::read(Path::new("/proc/self/mountinfo")).unwrap_or_default();
-    let lines = listed.split(|byte| *byte == b'\n');
-    let points = lines.filter_map(|line| Some(unescaped(line.split(|byte| *byte == b' ').nth(4)?)));
     let is_there = |point: &PathBuf| fs::exists(point).unwrap_or(true); // not hidden by a later mount
-    let inside = points.filter(|point| point.starts_with(directory));
+    let inside = all()
+        .map(|it| it.point)
+        .filter(|it| it.starts_with(directory));
     inside.filter(is_there).collect()
 }
 
 /// The source of the topmost mount at a directory, given without links.
 pub(crate) fn source_at(directory: &Path) -> Option<String> {
-    mount_at(directory).map(|(source, _)| source)
+    mount_at(directory).map(|it| it.source)
 }
 
 /// The places at which a source is mounted.
 pub(crate) fn points_of(source: &str) -> Vec<PathBuf> {
-    let listed = fs::read(Path::new("/proc/self/mountinfo")).unwrap_or_default();
-    let points = listed.split(|byte| *byte == b'\n').filter_map(|line| {
-        let mut fields = line.split(|byte| *byte == b' ');
-        let point = fields.nth(4)?;
-        let found = fields.skip_while(|field| *field != b"-").nth(2)?;
-        (found == source.as_bytes()).then(|| unescaped(point))
-    });
-    points.collect()
+    all()
+        .filter(|it| it.source == source)
+        .map(|it| it.point)
+        .collect()
 }
 
 /// The user whose `run` has mounted a directory, given without links.
 pub(crate) fn user_of_run_at(directory: &Path) -> Option<u32> {
-    let (_, options) = mount_at(directory).filter(|(source, _)| source.starts_with(RUN_SOURCE))?;
-    options
+    let mount = mount_at(directory).filter(|it| it.source.starts_with(RUN_SOURCE))?;
+    mount
+        .options
         .split(',')
         .find_map(|it| it.strip_prefix("user_id=")?.parse().ok())
 }
 
-/// The source, and the options of the file system.
-fn mount_at(directory: &Path) -> Option<(String, String)> {
-    let listed = fs::read(Path::new("/proc/self/mountinfo")).ok()?;
-    listed.rsplit(|byte| *byte == b'\n').find_map(|line| {
-        let mut fields = line.split(|byte| *byte == b' ');
-        fields
-            .nth(4)
-            .filter(|point| unescaped(point) == directory)?;
-        let mut rest = fields
-            .skip_while(|field| *field != b"-")
-            .map(|it| String::from_utf8_lossy(it).into_owned());
-        Some((rest.nth(2)?, rest.next()?))
-    })
+fn mount_at(directory: &Path) -> Option<MountEntry> {
+    all().rfind(|it| it.point == directory)
 }
 
 /// Blanks and backslashes are written as three octal digits behind a backslash.

@@ -161,7 +161,7 @@ pub struct CutTail {
 
 /// What a replay has made, and what it has passed over.
 #[derive(Debug, Default)]
-pub(super) struct Replayed {
+pub(crate) struct Replayed {
     /// Number of files that the operations have made.
     pub(super) files: u64,
     /// How many records of each journal were replayed, and how many skipped.

@@ -31,7 +31,7 @@ const FILES_MAX: usize = 1 << 20;
 pub(crate) const BUFFER_BYTES: u64 = 4 << 20;
 /// A journal that needs space.
 #[derive(Debug, Clone)]
-pub(super) struct Needed {
+pub(crate) struct Needed {
     pub(super) name: JournalName,
     pub(super) kind: JournalKind,
     /// Where it ends once it is restored.
@@ -73,13 +73,13 @@ impl Needed {
 
 /// A worker to be restored.
 #[derive(Debug)]
-pub(super) struct Need<'a> {
+pub(crate) struct Need<'a> {
     pub(super) worker: &'a WorkerRef,
     pub(super) journals: &'a [Needed],
     /// Whether its raw journals are copied to files of their own.
     pub(super) copies_raw: bool,
     /// The bytes that an interrupted restore has fetched already.
-    pub(super) fetched: u64,
+    pub(crate) fetched: u64,
 }
 
 /// Refuses a restore below `directory` that cannot fit. Journals other than a volume are needed whole, but for their padding. How much space their files

@@ -43,8 +43,8 @@ const TRIAL: u64 = 1_000_000_000_000_000_000;
 
 /// The directories that restores into one target have made: one name, with different numbers.
 #[derive(Debug, Clone)]
-pub(super) struct Numbered {
-    pub(super) parent: PathBuf,
+pub(crate) struct Numbered {
+    pub(crate) parent: PathBuf,
     prefix: OsString,
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// The faults of one node.
 #[derive(Debug, Clone, Default)]
-pub(in crate::client) struct Faults {
+pub(crate) struct Faults {
     /// Reads carry wrong checksums.
     pub(crate) corrupt_reads: bool,
     /// This many commands are carried out but not answered: the connection breaks instead.
@@ -45,7 +45,7 @@ pub(in crate::client) struct Faults {
 
 /// How often the faults of one node have occurred: a test that injects a fault asserts that it met it.
 #[derive(Debug, Clone, Default)]
-pub(in crate::client) struct Fired {
+pub(crate) struct Fired {
     pub(crate) corrupt_reads: u32,
     pub(crate) lost_answers: u32,
     pub(crate) bad_requests: u32,

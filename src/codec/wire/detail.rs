@@ -63,13 +63,13 @@ codes! {
 }
 
 /// Attaches `detail` to `status`, replacing any that is there.
-pub fn attach_detail(status: &mut Status, detail: &pb::ErrorDetail) {
+pub(crate) fn attach_detail(status: &mut Status, detail: &pb::ErrorDetail) {
     let value = MetadataValue::from_bytes(&detail.encode_to_vec());
     status.metadata_mut().insert_bin(KEY, value);
 }
 
 /// Reads the detail of a failed call; `None` when there is none or it cannot be read, as in answers of a proxy or of gRPC itself.
-pub fn detail_of(status: &Status) -> Option<pb::ErrorDetail> {
+pub(crate) fn detail_of(status: &Status) -> Option<pb::ErrorDetail> {
     let raw = status.metadata().get_bin(KEY)?.to_bytes().ok()?;
     pb::ErrorDetail::decode(raw).ok()
 }

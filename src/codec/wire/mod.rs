@@ -6,6 +6,6 @@ pub(crate) mod metadata;
 mod stat;
 
 pub(crate) use detail::{CLUSTER_HEADER, ErrorCode, unavailable};
-pub use detail::{attach_detail, detail_of};
+pub(crate) use detail::{attach_detail, detail_of};
 
-pub use crate::domain::wire::{endpoints::*, names::*};
+pub(crate) use crate::domain::wire::{endpoints::*, names::*};

@@ -10,7 +10,7 @@ use crate::{
 
 /// A worker's addresses.
 #[must_use]
-pub fn addresses_to_pb(addresses: &Addresses) -> pb::Addresses {
+pub(crate) fn addresses_to_pb(addresses: &Addresses) -> pb::Addresses {
     let one = |(role, address): (&str, &str)| pb::Address {
         role: role.to_owned(),
         address: address.to_owned(),
@@ -24,7 +24,7 @@ pub fn addresses_to_pb(addresses: &Addresses) -> pb::Addresses {
 ///
 /// # Errors
 /// When they are missing or too many, one is malformed, or a role appears twice.
-pub fn addresses_from_pb(addresses: Option<pb::Addresses>) -> Wire<Addresses> {
+pub(crate) fn addresses_from_pb(addresses: Option<pb::Addresses>) -> Wire<Addresses> {
     let mut by_role = BTreeMap::new();
     for pb::Address { role, address } in required("addresses", addresses)?.addresses {
         if by_role.contains_key(&role) {
@@ -40,7 +40,7 @@ pub fn addresses_from_pb(addresses: Option<pb::Addresses>) -> Wire<Addresses> {
 
 /// The addresses in force.
 #[must_use]
-pub fn endpoint_to_pb(endpoint: &Endpoint) -> pb::Endpoint {
+pub(crate) fn endpoint_to_pb(endpoint: &Endpoint) -> pb::Endpoint {
     pb::Endpoint {
         generation: endpoint.generation,
         addresses: Some(addresses_to_pb(&endpoint.addresses)),
@@ -53,7 +53,7 @@ pub fn endpoint_to_pb(endpoint: &Endpoint) -> pb::Endpoint {
 ///
 /// # Errors
 /// When they are missing or malformed.
-pub fn endpoint_from_pb(endpoint: Option<pb::Endpoint>) -> Wire<Endpoint> {
+pub(crate) fn endpoint_from_pb(endpoint: Option<pb::Endpoint>) -> Wire<Endpoint> {
     let endpoint = required("endpoint", endpoint)?;
     Ok(Endpoint {
         generation: endpoint.generation,
@@ -65,7 +65,7 @@ pub fn endpoint_from_pb(endpoint: Option<pb::Endpoint>) -> Wire<Endpoint> {
 
 /// A worker, and where it is reached.
 #[must_use]
-pub fn worker_endpoint_to_pb(worker: &WorkerRef, endpoint: &Endpoint) -> pb::WorkerEndpoint {
+pub(crate) fn worker_endpoint_to_pb(worker: &WorkerRef, endpoint: &Endpoint) -> pb::WorkerEndpoint {
     pb::WorkerEndpoint {
         worker: Some(worker_to_pb(worker)),
         endpoint: Some(endpoint_to_pb(endpoint)),
@@ -76,7 +76,7 @@ pub fn worker_endpoint_to_pb(worker: &WorkerRef, endpoint: &Endpoint) -> pb::Wor
 ///
 /// # Errors
 /// When a part is missing or malformed.
-pub fn worker_endpoint_from_pb(found: pb::WorkerEndpoint) -> Wire<(WorkerRef, Endpoint)> {
+pub(crate) fn worker_endpoint_from_pb(found: pb::WorkerEndpoint) -> Wire<(WorkerRef, Endpoint)> {
     Ok((
         worker_from_pb(found.worker)?,
         endpoint_from_pb(found.endpoint)?,

@@ -9,7 +9,7 @@ pub(crate) mod names;
 mod rejected;
 
 pub(crate) use endpoints::*;
-pub use error::CodecError;
+pub(crate) use error::CodecError;
 pub(crate) use field::{Field, fields, message};
 pub(crate) use names::*;
 

@@ -13,7 +13,7 @@ use crate::{
 ///
 /// # Errors
 /// When it breaks a rule of names.
-pub fn job_from_pb(job: &str) -> Wire<JobName> {
+pub(crate) fn job_from_pb(job: &str) -> Wire<JobName> {
     job.parse().map_err(|e| CodecError::field("job", e))
 }
 
@@ -21,7 +21,7 @@ pub fn job_from_pb(job: &str) -> Wire<JobName> {
 ///
 /// # Errors
 /// When it breaks a rule of names.
-pub fn journal_name_from_pb(name: &str) -> Wire<JournalName> {
+pub(crate) fn journal_name_from_pb(name: &str) -> Wire<JournalName> {
     name.parse().map_err(|e| CodecError::field("journal", e))
 }
 
@@ -29,7 +29,7 @@ pub fn journal_name_from_pb(name: &str) -> Wire<JournalName> {
 ///
 /// # Errors
 /// When it breaks a rule of names.
-pub fn worker_name_from_pb(name: &str) -> Wire<WorkerName> {
+pub(crate) fn worker_name_from_pb(name: &str) -> Wire<WorkerName> {
     name.parse().map_err(|e| CodecError::field("worker", e))
 }
 
@@ -47,7 +47,7 @@ pub fn worker_from_pb(worker: Option<pb::WorkerRef>) -> Wire<WorkerRef> {
 
 /// A worker's full name.
 #[must_use]
-pub fn worker_to_pb(worker: &WorkerRef) -> pb::WorkerRef {
+pub(crate) fn worker_to_pb(worker: &WorkerRef) -> pb::WorkerRef {
     pb::WorkerRef {
         job: worker.job.to_string(),
         worker: worker.worker.to_string(),
@@ -58,7 +58,7 @@ pub fn worker_to_pb(worker: &WorkerRef) -> pb::WorkerRef {
 ///
 /// # Errors
 /// When it is missing or breaks a rule of names.
-pub fn journal_from_pb(journal: Option<pb::JournalRef>) -> Wire<JournalRef> {
+pub(crate) fn journal_from_pb(journal: Option<pb::JournalRef>) -> Wire<JournalRef> {
     let journal = required("journal", journal)?;
     let owner = worker_from_pb(Some(pb::WorkerRef {
         job: journal.job,
@@ -81,7 +81,7 @@ pub fn journal_to_pb(journal: &JournalRef) -> pb::JournalRef {
 ///
 /// # Errors
 /// When it is not one.
-pub fn kind_from_pb(kind: i32) -> Wire<JournalKind> {
+pub(crate) fn kind_from_pb(kind: i32) -> Wire<JournalKind> {
     match pb::JournalKind::try_from(kind) {
         Ok(pb::JournalKind::Ops) => Ok(JournalKind::Ops),
         Ok(pb::JournalKind::Raw) => Ok(JournalKind::Raw),
@@ -94,7 +94,7 @@ pub fn kind_from_pb(kind: i32) -> Wire<JournalKind> {
 
 /// A journal's kind.
 #[must_use]
-pub fn kind_to_pb(kind: JournalKind) -> pb::JournalKind {
+pub(crate) fn kind_to_pb(kind: JournalKind) -> pb::JournalKind {
     match kind {
         JournalKind::Ops => pb::JournalKind::Ops,
         JournalKind::Raw => pb::JournalKind::Raw,
@@ -103,7 +103,7 @@ pub fn kind_to_pb(kind: JournalKind) -> pb::JournalKind {
 
 /// A fencing token.
 #[must_use]
-pub fn token_to_pb(token: FencingToken) -> pb::FencingToken {
+pub(crate) fn token_to_pb(token: FencingToken) -> pb::FencingToken {
     pb::FencingToken {
         epoch: token.epoch.0,
         writer: token.writer.0,
@@ -114,7 +114,7 @@ pub fn token_to_pb(token: FencingToken) -> pb::FencingToken {
 ///
 /// # Errors
 /// When it is missing.
-pub fn token_from_pb(token: Option<pb::FencingToken>) -> Wire<FencingToken> {
+pub(crate) fn token_from_pb(token: Option<pb::FencingToken>) -> Wire<FencingToken> {
     let token = required("fencing token", token)?;
     Ok(FencingToken {
         epoch: Epoch(token.epoch),
@@ -124,7 +124,7 @@ pub fn token_from_pb(token: Option<pb::FencingToken>) -> Wire<FencingToken> {
 
 /// A writer of a journal.
 #[must_use]
-pub fn writer_to_pb((journal, token): (JournalId, FencingToken)) -> pb::OpenWriter {
+pub(crate) fn writer_to_pb((journal, token): (JournalId, FencingToken)) -> pb::OpenWriter {
     pb::OpenWriter {
         journal: journal.0,
         token: Some(token_to_pb(token)),
@@ -135,7 +135,7 @@ pub fn writer_to_pb((journal, token): (JournalId, FencingToken)) -> pb::OpenWrit
 ///
 /// # Errors
 /// When it has no token.
-pub fn writer_from_pb(writer: pb::OpenWriter) -> Wire<(JournalId, FencingToken)> {
+pub(crate) fn writer_from_pb(writer: pb::OpenWriter) -> Wire<(JournalId, FencingToken)> {
     Ok((JournalId(writer.journal), token_from_pb(writer.token)?))
 }
 
@@ -162,7 +162,7 @@ pub fn checkpoint_id_from_pb(id: Option<pb::CheckpointId>) -> Wire<CheckpointId>
 
 /// Who took over.
 #[must_use]
-pub fn succession_to_pb(succession: &TakeoverInfo) -> pb::Succession {
+pub(crate) fn succession_to_pb(succession: &TakeoverInfo) -> pb::Succession {
     pb::Succession {
         by: succession.by.clone(),
         at_unix_ms: succession.at_unix_ms,
@@ -174,7 +174,7 @@ pub fn succession_to_pb(succession: &TakeoverInfo) -> pb::Succession {
 ///
 /// # Errors
 /// When it is missing.
-pub fn succession_from_pb(succession: Option<pb::Succession>) -> Wire<TakeoverInfo> {
+pub(crate) fn succession_from_pb(succession: Option<pb::Succession>) -> Wire<TakeoverInfo> {
     let succession = required("succession", succession)?;
     Ok(TakeoverInfo {
         by: succession.by,

@@ -9,7 +9,7 @@ const CHECKSUM_KEY: &str = "crc32c = ";
 
 /// What a backup holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Manifest {
+pub(crate) struct Manifest {
     /// The cluster that it was made of.
     pub cluster: ClusterId,
     /// The last log entry in it.
@@ -24,7 +24,7 @@ pub struct Manifest {
 
 /// One file of the image.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FileEntry {
+pub(crate) struct FileEntry {
     /// Its name, which leads out of no directory.
     pub name: String,
     /// Its length.
@@ -60,7 +60,7 @@ impl Manifest {
 
     /// The length of all files together.
     #[must_use]
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.files.iter().map(|file| file.bytes).sum()
     }
 
@@ -150,7 +150,7 @@ fn parse_file(text: &str) -> Option<FileEntry> {
 
 /// Whether a file name leads out of no directory.
 #[must_use]
-pub fn is_plain(name: &str) -> bool {
+pub(crate) fn is_plain(name: &str) -> bool {
     !["", ".", ".."].contains(&name) && !name.contains(['/', '\0', '\n'])
 }
 

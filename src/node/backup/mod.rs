@@ -33,12 +33,12 @@ mod new_image;
 mod offline;
 
 pub(crate) use manifest::NotRead;
-pub use manifest::{FileEntry, Manifest, is_plain};
+pub(crate) use manifest::{FileEntry, Manifest, is_plain};
 #[cfg(feature = "cli")]
 pub(crate) use {new_image::NewImage, offline::OfflineNode};
 
 /// The manifest's file name; a backup is complete once it is there.
-pub const MANIFEST: &str = "BACKUP";
+pub(crate) const MANIFEST: &str = "BACKUP";
 /// Marks a data directory that is being restored; its content may be removed.
 const RESTORING: &str = "RESTORING";
 /// Memory for a state store that only takes an image in.
@@ -47,7 +47,7 @@ const COPY_BYTES: usize = 1 << 20;
 
 /// Why a backup cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub enum BackupError {
+pub(crate) enum BackupError {
     /// There is no complete backup.
     #[error("{} is not a complete backup: its manifest, the file BACKUP, is missing", .0.display())]
     Incomplete(PathBuf),
@@ -84,7 +84,7 @@ pub enum BackupError {
 
 /// The directory of the image's files.
 #[must_use]
-pub fn image_dir(backup: &Path) -> PathBuf {
+pub(crate) fn image_dir(backup: &Path) -> PathBuf {
     backup.join("image")
 }
 
@@ -92,7 +92,7 @@ pub fn image_dir(backup: &Path) -> PathBuf {
 ///
 /// # Errors
 /// `Incomplete`; `Damaged`; `Storage` when it is of a newer format, or cannot be read.
-pub fn read_manifest(backup: &Path) -> Result<Manifest, BackupError> {
+pub(crate) fn read_manifest(backup: &Path) -> Result<Manifest, BackupError> {
     let path = backup.join(MANIFEST);
     let raw = crashsafe::read(&path)?.ok_or_else(|| BackupError::Incomplete(backup.to_owned()))?;
     match Manifest::decode(&raw) {
@@ -115,7 +115,7 @@ pub fn read_manifest(backup: &Path) -> Result<Manifest, BackupError> {
 ///
 /// # Errors
 /// `Damaged` when the image was damaged before it came here; `Storage`.
-pub fn complete(
+pub(crate) fn complete(
     backup: &Path,
     cluster: ClusterId,
     made_at_unix_ms: u64,
@@ -135,7 +135,10 @@ pub fn complete(
 ///
 /// # Errors
 /// `Incomplete`, `Damaged` or `Storage`.
-pub fn verify(backup: &Path, mut progress: impl FnMut(u64)) -> Result<Manifest, BackupError> {
+pub(crate) fn verify(
+    backup: &Path,
+    mut progress: impl FnMut(u64),
+) -> Result<Manifest, BackupError> {
     let manifest = read_manifest(backup)?;
     // The backup's creator may have been killed before it synced the manifest's name.
     fs::sync_found_dir(backup).map_err(StorageError::io("sync directory", backup))?;
@@ -205,7 +208,7 @@ fn verify_image(backup: &Path, image: &Path) -> Result<LogId, BackupError> {
 ///
 /// # Errors
 /// `NotEmpty` and `NoSpace` before anything is written; `Incomplete`, `Damaged`, `Storage`.
-pub async fn restore(
+pub(crate) async fn restore(
     backup: PathBuf,
     data_dir: PathBuf,
     progress: impl FnMut(u64) + Send + 'static,
@@ -216,7 +219,7 @@ pub async fn restore(
 /// What becomes of the cluster that a backup was made of.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum OldCluster {
+pub(crate) enum OldCluster {
     /// It may go on beside the new one.
     LeftAlone,
     /// Its members stop serving when they reach the new node, as after a recovery.
@@ -227,7 +230,7 @@ pub enum OldCluster {
 ///
 /// # Errors
 /// As for [`restore`].
-pub async fn restore_with(
+pub(crate) async fn restore_with(
     backup: PathBuf,
     data_dir: PathBuf,
     old: OldCluster,
@@ -426,7 +429,7 @@ fn give_to_owner(dir: &Path) -> Result<(), StorageError> {
 ///
 /// # Errors
 /// `NoSpace` or `Storage`.
-pub fn check_space(dir: &Path, needed: u64) -> Result<(), BackupError> {
+pub(crate) fn check_space(dir: &Path, needed: u64) -> Result<(), BackupError> {
     let free = fs::available_bytes(dir).map_err(StorageError::io("inspect", dir))?;
     if free < needed {
         return Err(BackupError::NoSpace {

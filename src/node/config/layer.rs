@@ -13,7 +13,7 @@ use super::{SETTINGS, Setting};
 pub(super) const VARIABLE_PREFIX: &str = "DOS_CLUSTER_";
 
 /// This program's variables that are not settings of a node.
-pub const NOT_SETTINGS: &[&str] = &[
+pub(crate) const NOT_SETTINGS: &[&str] = &[
     "DOS_CLUSTER_CONFIG",
     "DOS_CLUSTER_ENDPOINTS",
     "DOS_CLUSTER_IDENTITY",
@@ -160,10 +160,7 @@ impl ConfigLayer {
         for error in errors {
             let at = error.span().map_or(0, |span| span.start);
             let line = line_of(text, at);
-            let mut why = error.message().trim().replace('\n', ", ");
-            if let Some(lookalike) = text.lines().nth(line - 1).and_then(lookalike) {
-                why = format!("{lookalike} ({why})");
-            }
+            let why = error.message().trim().replace('\n', ", ");
             layer.faults.push(ConfigFault {
                 key: "syntax".to_owned(),
                 value: None,
@@ -261,21 +258,6 @@ fn of_a_service(name: &str) -> bool {
         .skip(1)
         .any(|rest| rest.starts_with(|c: char| c.is_ascii_digit()));
     named_port || numbered || ends.iter().any(|end| name.ends_with(end))
-}
-
-/// Names a character that only looks like the one that TOML wants, as text copied from a page or a word processor has them.
-fn lookalike(line: &str) -> Option<String> {
-    line.chars().find_map(|c| {
-        let wanted = match c {
-            '\u{201c}'..='\u{201f}' | '\u{ab}' | '\u{bb}' => "a straight quote, \"",
-            '\u{2018}'..='\u{201b}' => "a straight quote, '",
-            '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}' => "nothing: it is invisible",
-            c if c.is_whitespace() && !c.is_ascii() => "a blank",
-            _ => return None,
-        };
-        let code = u32::from(c);
-        Some(format!("it has U+{code:04X} in place of {wanted}"))
-    })
 }
 
 /// The line, from 1, of a byte position.

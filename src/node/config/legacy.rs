@@ -3,7 +3,7 @@
 use super::value;
 
 /// The default address: the port that legacy workers know, on loopback because their protocol has no authentication.
-pub const LEGACY_LISTEN_DEFAULT: &str = "127.0.0.1:9999";
+pub(crate) const LEGACY_LISTEN_DEFAULT: &str = "127.0.0.1:9999";
 
 /// Where a node serves legacy workers.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

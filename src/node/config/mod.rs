@@ -13,19 +13,20 @@ mod settings;
 mod value;
 
 use layer::Given;
-pub use layer::{ConfigFault, ConfigFaults, ConfigLayer, NOT_SETTINGS, Source};
-pub use legacy::{LEGACY_LISTEN_DEFAULT, LegacyListen};
-pub use security::{HttpAuth, TlsMode};
+pub(crate) use layer::{ConfigFault, ConfigFaults, ConfigLayer, Source};
+pub use legacy::LegacyListen;
+pub(crate) use security::{HttpAuth, TlsMode};
 #[cfg(feature = "cli")]
 pub(crate) use settings::FLAGS;
+pub use settings::NodeConfig;
+pub(crate) use settings::SETTINGS;
 use settings::*;
-pub use settings::{NodeConfig, SETTINGS};
 #[cfg(feature = "cli")]
 pub(crate) use value::bytes as parse_bytes;
 
 /// A setting: its name and meaning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Setting {
+pub(crate) struct Setting {
     /// Its name in the TOML file.
     pub key: &'static str,
     /// Its meaning, in one line.
@@ -37,13 +38,13 @@ pub struct Setting {
 impl Setting {
     /// Its name in the environment: `DOS_CLUSTER_PEER_LISTEN`.
     #[must_use]
-    pub fn variable(&self) -> String {
+    pub(crate) fn variable(&self) -> String {
         format!("{}{}", layer::VARIABLE_PREFIX, self.key.to_uppercase())
     }
 
     /// Its name on the command line: `--peer-listen`.
     #[must_use]
-    pub fn flag(&self) -> String {
+    pub(crate) fn flag(&self) -> String {
         format!("--{}", self.key.replace('_', "-"))
     }
 }

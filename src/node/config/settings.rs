@@ -36,7 +36,7 @@ macro_rules! settings {
     )*) => {
         $(pub(super) const $constant: Setting = Setting { key: $key, meaning: $meaning.trim_ascii(), allowed: $allowed };)*
         /// All settings, in the order of the documentation.
-        pub const SETTINGS: &[Setting] = &[$($constant),*];
+        pub(crate) const SETTINGS: &[Setting] = &[$($constant),*];
         /// The same, each with the name of its value and its default.
         #[cfg(feature = "cli")]
         pub(crate) const FLAGS: &[(Setting, &str, Option<&str>)] = &[$(($constant, $value_name, default!($default))),*];

@@ -149,7 +149,7 @@ impl Counted {
         let written = walk.at().since(self.read_to);
         let files = self.usage.files_bytes;
         let age = self.ended.elapsed();
-        let has_rested = age >= (self.took * COUNT_RESTS).min(PATIENCE);
+        let has_rested = age >= time::rest_after(self.took, COUNT_RESTS, PATIENCE);
         let may_differ = walk.has_cuts || written > files / 64 || age >= COUNT_EVERY;
         written >= piece_bytes.max(files / 32) || written > 0 && has_rested && may_differ
     }

@@ -119,7 +119,7 @@ impl Keeper {
         times: impl FnOnce() -> u32,
     ) {
         if self.context.admission.expects_small_appends() && !self.is_overgrown(view) {
-            time::sleep((began.elapsed() * times()).min(REST_MAX)).await;
+            time::sleep(time::rest_after(began.elapsed(), times(), REST_MAX)).await;
         }
     }
 

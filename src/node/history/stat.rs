@@ -100,7 +100,7 @@ pub(in crate::node) fn locate(
     let next = history
         .marks
         .reaching(Offset(mark.map_or(0, |it| it.offset.0 + 1)));
-    // Programs of 0.2.0 undo a rewind by its time, so that names the bookmark.
+    // The exact time of a bookmark names that bookmark.
     let named = history
         .timeline
         .bookmarks

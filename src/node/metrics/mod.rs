@@ -26,7 +26,8 @@ use crate::env::{sync::Mutex, time::Instant};
 const SYNCS_COUNT_FOR: Duration = Duration::from_mins(1);
 
 /// The content type of metrics in the text format of OpenMetrics, which Prometheus reads.
-pub const METRICS_CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+pub(crate) const METRICS_CONTENT_TYPE: &str =
+    "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// What the node counts. Cheap to clone.
 #[derive(Debug, Clone, Default)]

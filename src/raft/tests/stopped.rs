@@ -14,7 +14,8 @@ use crate::{
     env::fs,
     node::recover::StoppedNode,
     raft::{
-        Group, Role, StoppedGroup, begin_alone,
+        Group, Role, StoppedGroup,
+        stopped::begin_alone,
         types::{Entry, Peer, Proposal, entry_to_wal},
     },
     rules::{Command, OpenWorker, encode_command},

@@ -192,7 +192,7 @@ impl From<pb::AppendBatch> for AppendBatch {
 
 /// The answers to a batch of appends.
 #[must_use]
-pub fn answers_to_pb(answers: Vec<Result<Appended, Rejected>>) -> pb::AppendAnswers {
+pub(crate) fn answers_to_pb(answers: Vec<Result<Appended, Rejected>>) -> pb::AppendAnswers {
     use pb::append_answer::Answer;
     let answer = |answer: Result<Appended, Rejected>| match answer {
         Ok(Appended { range, tail }) => Answer::Appended(pb::Appended {
@@ -216,7 +216,7 @@ pub fn answers_to_pb(answers: Vec<Result<Appended, Rejected>>) -> pb::AppendAnsw
 ///
 /// # Errors
 /// When one is missing or malformed.
-pub fn answers_from_pb(
+pub(crate) fn answers_from_pb(
     answers: pb::AppendAnswers,
 ) -> Result<Vec<Result<Appended, Rejected>>, CodecError> {
     use pb::append_answer::Answer;

@@ -128,7 +128,7 @@ impl pb::outcome::Outcome {
 
 /// A command's answer, refusals included.
 #[must_use]
-pub fn outcome_to_pb(outcome: Result<Outcome, Rejected>) -> pb::Outcome {
+pub(crate) fn outcome_to_pb(outcome: Result<Outcome, Rejected>) -> pb::Outcome {
     use pb::outcome::Outcome as Wire;
     let outcome = match outcome {
         Err(rejected) => Wire::Rejected((&rejected).into()),
@@ -182,7 +182,7 @@ fn needed_by(id: Option<pb::CheckpointId>) -> Result<Option<CheckpointId>, Codec
 ///
 /// # Errors
 /// When it is missing or malformed.
-pub fn outcome_from_pb(
+pub(crate) fn outcome_from_pb(
     outcome: Option<pb::Outcome>,
 ) -> Result<Result<Outcome, Rejected>, CodecError> {
     use pb::outcome::Outcome as Wire;

@@ -5,12 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Outcome, set_endpoint::bounded};
 use crate::{
     domain::{
-        Addresses,  Consent,  Epoch, JournalId, JournalKind, JournalName,
-        Offset, Rejected, RestorePoint, TakenOver, TakeoverInfo, WorkerId, WorkerRef,
+        Addresses, Consent, Epoch, JournalId, JournalKind, JournalName, Offset, Rejected,
+        RestorePoint, TakenOver, TakeoverInfo, WorkerId, WorkerRef,
         wire::{
-            CodecError, addresses_from_pb, addresses_to_pb, checkpoint_id_from_pb,
-               
-              required, worker_from_pb, worker_to_pb,
+            CodecError, addresses_from_pb, addresses_to_pb, checkpoint_id_from_pb, required,
+            worker_from_pb, worker_to_pb,
         },
     },
     pb,

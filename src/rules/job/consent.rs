@@ -6,7 +6,6 @@
 use super::Rollback;
 use crate::{
     domain::{CheckpointId, Consent, JobName, Rejected, WorkerId},
-    
     rules::{Checkpoint, State, Takeover, Worker},
 };
 

@@ -12,4 +12,4 @@ mod checkpoints;
 mod journals;
 mod membership;
 mod passed_parts;
-pub mod scan;
+pub(crate) mod scan;

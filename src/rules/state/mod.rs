@@ -13,9 +13,9 @@ use std::{
     ops::Bound::{Included, Unbounded},
 };
 
-pub use change::StoreChange;
+pub(crate) use change::StoreChange;
 pub(crate) use cluster_records::ClusterRecord;
-pub use counters::Counters;
+pub(crate) use counters::Counters;
 
 use super::{
     Checkpoint, JobRecord, Journal, Member, Worker, history::History, job::Recovery, lease::Lease,

@@ -38,23 +38,23 @@ use crate::{
     rules::{State, job::Recovery, state::ClusterRecord},
 };
 
-pub use place::Place;
+pub(crate) use place::Place;
 
 const FORMAT: u8 = 1;
 /// Of a record that only programs may read which know versions of the cluster.
 const VERSIONED: u8 = 2;
 /// How much longer a framed value is than its body, in bytes.
-pub const FRAME_BYTES: usize = 5;
+pub(crate) const FRAME_BYTES: usize = 5;
 
 /// Frames a body.
 #[must_use]
-pub fn seal(body: &[u8]) -> Vec<u8> {
+pub(crate) fn seal(body: &[u8]) -> Vec<u8> {
     seal_parts(std::iter::once(body))
 }
 
 /// Frames a body that is given in parts; each part is copied once.
 #[must_use]
-pub fn seal_parts<'a>(parts: impl Iterator<Item = &'a [u8]> + Clone) -> Vec<u8> {
+pub(crate) fn seal_parts<'a>(parts: impl Iterator<Item = &'a [u8]> + Clone) -> Vec<u8> {
     seal_as(FORMAT, parts)
 }
 
@@ -75,7 +75,7 @@ fn seal_as<'a>(format: u8, parts: impl Iterator<Item = &'a [u8]> + Clone) -> Vec
 ///
 /// # Errors
 /// When it is too short, of another format, or does not match its checksum.
-pub fn open(what: &'static str, raw: Bytes) -> Result<Bytes, CodecError> {
+pub(crate) fn open(what: &'static str, raw: Bytes) -> Result<Bytes, CodecError> {
     open_up_to(FORMAT, what, raw)
 }
 
@@ -129,7 +129,7 @@ const COUNTERS: &str = "counters record";
 
 /// A journal's record.
 #[must_use]
-pub fn encode_journal(journal: &Journal) -> Vec<u8> {
+pub(crate) fn encode_journal(journal: &Journal) -> Vec<u8> {
     let stored = pb::StoredJournal {
         id: journal.id.0,
         owner: journal.owner.0,
@@ -154,7 +154,7 @@ pub fn encode_journal(journal: &Journal) -> Vec<u8> {
 ///
 /// # Errors
 /// When it is damaged.
-pub fn decode_journal(raw: Bytes) -> Result<Journal, CodecError> {
+pub(crate) fn decode_journal(raw: Bytes) -> Result<Journal, CodecError> {
     let stored: pb::StoredJournal = parse(JOURNAL, raw)?;
     Ok(Journal {
         id: JournalId(stored.id),
@@ -188,7 +188,7 @@ pub fn decode_journal(raw: Bytes) -> Result<Journal, CodecError> {
 
 /// A worker's record, without its journals and checkpoints, which have records of their own.
 #[must_use]
-pub fn encode_worker(worker: &Worker) -> Vec<u8> {
+pub(crate) fn encode_worker(worker: &Worker) -> Vec<u8> {
     encode_leased_worker(worker, None)
 }
 
@@ -211,7 +211,7 @@ pub(crate) fn encode_leased_worker(worker: &Worker, lease: Option<&Lease>) -> Ve
 ///
 /// # Errors
 /// When it is damaged.
-pub fn decode_worker(raw: Bytes) -> Result<Worker, CodecError> {
+pub(crate) fn decode_worker(raw: Bytes) -> Result<Worker, CodecError> {
     let stored: pb::StoredWorker = parse(WORKER, raw)?;
     let bad = |e| CodecError::damaged(WORKER, e);
     Ok(Worker {
@@ -294,7 +294,7 @@ pub(crate) fn decode_recovery(raw: Bytes) -> Result<(JobId, JobName, Recovery), 
 
 /// A checkpoint's record.
 #[must_use]
-pub fn encode_checkpoint(checkpoint: &Checkpoint) -> Vec<u8> {
+pub(crate) fn encode_checkpoint(checkpoint: &Checkpoint) -> Vec<u8> {
     let stored = pb::StoredCheckpoint {
         id: Some(checkpoint_id_to_pb(checkpoint.id)),
         journals: checkpoint.offsets.keys().map(|journal| journal.0).collect(),
@@ -310,7 +310,7 @@ pub fn encode_checkpoint(checkpoint: &Checkpoint) -> Vec<u8> {
 ///
 /// # Errors
 /// When it is damaged.
-pub fn decode_checkpoint(raw: Bytes) -> Result<Checkpoint, CodecError> {
+pub(crate) fn decode_checkpoint(raw: Bytes) -> Result<Checkpoint, CodecError> {
     let stored: pb::StoredCheckpoint = parse(CHECKPOINT, raw)?;
     let id = checkpoint_id_from_pb(stored.id).map_err(|e| CodecError::damaged(CHECKPOINT, e))?;
     let (journals, ends) = (stored.journals.len(), stored.offsets.len());
@@ -338,7 +338,7 @@ pub fn decode_checkpoint(raw: Bytes) -> Result<Checkpoint, CodecError> {
 
 /// A member's record.
 #[must_use]
-pub fn encode_member(member: &Member) -> Vec<u8> {
+pub(crate) fn encode_member(member: &Member) -> Vec<u8> {
     seal(&pb::Member::from(member).encode_to_vec())
 }
 
@@ -346,13 +346,13 @@ pub fn encode_member(member: &Member) -> Vec<u8> {
 ///
 /// # Errors
 /// When it is damaged.
-pub fn decode_member(raw: Bytes) -> Result<Member, CodecError> {
+pub(crate) fn decode_member(raw: Bytes) -> Result<Member, CodecError> {
     parse::<pb::Member>(MEMBER, raw).map(Member::from)
 }
 
 /// A job's record.
 #[must_use]
-pub fn encode_job(record: &JobRecord) -> Vec<u8> {
+pub(crate) fn encode_job(record: &JobRecord) -> Vec<u8> {
     encode_bounded_job(record, None)
 }
 
@@ -376,7 +376,7 @@ pub(crate) fn decode_keep_bytes(raw: Bytes) -> Result<Option<u64>, CodecError> {
 ///
 /// # Errors
 /// When it is damaged.
-pub fn decode_job(raw: Bytes) -> Result<JobRecord, CodecError> {
+pub(crate) fn decode_job(raw: Bytes) -> Result<JobRecord, CodecError> {
     let stored: pb::StoredJob = parse(JOB, raw)?;
     let job = stored.job.as_deref().map(str::parse).transpose();
     let retention = required("retention", stored.retention);
@@ -389,7 +389,7 @@ pub fn decode_job(raw: Bytes) -> Result<JobRecord, CodecError> {
 
 /// The counters' record.
 #[must_use]
-pub fn encode_counters(counters: Counters) -> Vec<u8> {
+pub(crate) fn encode_counters(counters: Counters) -> Vec<u8> {
     let stored = pb::StoredCounters {
         next_worker: counters.next_worker,
         next_journal: counters.next_journal,
@@ -418,7 +418,7 @@ pub fn encode_counters(counters: Counters) -> Vec<u8> {
 ///
 /// # Errors
 /// When it is damaged.
-pub fn decode_counters(raw: Bytes) -> Result<Counters, CodecError> {
+pub(crate) fn decode_counters(raw: Bytes) -> Result<Counters, CodecError> {
     let body = open_up_to(VERSIONED, COUNTERS, raw)?;
     let stored = pb::StoredCounters::decode(body).map_err(|e| CodecError::damaged(COUNTERS, e))?;
     let version = ClusterVersion(stored.version).max(ClusterVersion::FIRST);

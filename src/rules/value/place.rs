@@ -11,7 +11,7 @@ use super::{CodecError, open, seal};
 /// segment u64 | offset u32 | bytes u32 | crc32c u32, all little-endian, in a frame
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Place {
+pub(crate) struct Place {
     /// The segment.
     pub segment: u64,
     /// Offset of the first byte in the segment.
@@ -25,7 +25,7 @@ pub struct Place {
 impl Place {
     /// A sealed value.
     #[must_use]
-    pub fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut body = [0; 20];
         let parts = [self.offset, self.bytes, self.crc32c];
         let parts = parts.iter().flat_map(|part| part.to_le_bytes());
@@ -40,7 +40,7 @@ impl Place {
     ///
     /// # Errors
     /// When it is damaged.
-    pub fn decode(raw: Bytes) -> Result<Self, CodecError> {
+    pub(crate) fn decode(raw: Bytes) -> Result<Self, CodecError> {
         const WHAT: &str = "place of a chunk";
         let mut body = open(WHAT, raw)?;
         if body.len() != 20 {

@@ -67,7 +67,7 @@ pub(crate) async fn execute(
         },
         Err(_) if may_be_stopped => return Ok(Executed::Refused("this host did not get the \
             worker's lease and files in time; run `dos-cluster worker stop` first, or raise \
-            --timeout. --stopped also needs release 0.5.0 or later on all servers".into())),
+            --timeout".into())),
         Err(_) => return Ok(Executed::Refused("this host's `run` does not answer, or has not started its program yet; raise --timeout to wait for it".into())),
     };
     let status = loop {
@@ -122,8 +122,7 @@ async fn ask(
             Err(error) if error.kind() != ErrorKind::ConnectionRefused => return Err(error),
             Err(_) if mounted_by.is_some() => {
                 return refused(
-                    "the `run` that mounted this directory was killed, is older than 0.3.0, or is \
-                     in another network namespace",
+                    "the `run` that mounted this directory was killed, or is in another network namespace",
                 );
             }
             Err(_) => {

@@ -228,7 +228,7 @@ impl LiveVolume {
                 let began = Instant::now();
                 // The delay promises nothing. The next `fsync` reports a failure of the mirror.
                 if live.mirror.wait_durable(end).await.is_ok() && rests > 0 {
-                    time::sleep(began.elapsed() * rests).await;
+                    time::sleep(time::rest_after(began.elapsed(), rests, at_most)).await;
                 }
             };
             let _ = time::timeout(at_most, yielding).await;

@@ -30,7 +30,8 @@ use crate::env::{fs, sync::Mutex};
 pub(crate) mod parts;
 mod refill;
 
-pub use refill::{OldData, begins_anew};
+pub use refill::OldData;
+pub(crate) use refill::begins_anew;
 
 /// The format version of data directories.
 const FORMAT_VERSION: u32 = 1;
@@ -43,7 +44,7 @@ const STATE_BYTES: usize = 8 << 20;
 
 const IDENTITY_FILE: &str = "IDENTITY";
 /// The file that is locked while a process has a directory.
-pub const LOCK_FILE: &str = "LOCK";
+pub(crate) const LOCK_FILE: &str = "LOCK";
 const CHECKSUM_KEY: &str = "crc32c = ";
 
 /// The identity of a node. Given by `init` or `join`, and never used again for another disk.
@@ -376,13 +377,13 @@ fn check_unused(path: &Path) -> Result<(), StorageError> {
 }
 
 /// Whether a directory belongs to a node. Unlike [`DataDir::open`] this creates nothing.
-pub fn is_there(dir: &Path) -> Result<bool, StorageError> {
+pub(crate) fn is_there(dir: &Path) -> Result<bool, StorageError> {
     let path = dir.join(IDENTITY_FILE);
     fs::exists(&path).map_err(StorageError::io("inspect", &path))
 }
 
 /// Makes a directory, whose log and state are complete, that of a node. Durable on return.
-pub fn write_new(dir: &Path, identity: Identity) -> Result<(), StorageError> {
+pub(crate) fn write_new(dir: &Path, identity: Identity) -> Result<(), StorageError> {
     crashsafe::replace(&dir.join(IDENTITY_FILE), &identity.encode(FORMAT_VERSION))
 }
 
@@ -390,7 +391,7 @@ pub fn write_new(dir: &Path, identity: Identity) -> Result<(), StorageError> {
 ///
 /// # Errors
 /// `InUse` names the process that has it; `Io`.
-pub fn lock(dir: &Path) -> Result<fs::File, StorageError> {
+pub(crate) fn lock(dir: &Path) -> Result<fs::File, StorageError> {
     let path = dir.join(LOCK_FILE);
     let file = fs::open_or_create(&path).map_err(StorageError::io("open", &path))?;
     if !fs::lock_exclusive(&file).map_err(StorageError::io("lock", &path))? {

@@ -184,7 +184,7 @@ impl DataDir {
 
 /// Whether the next start from a directory throws its log and state away, and gets both from the other members.
 #[must_use]
-pub fn begins_anew(dir: &Path) -> bool {
+pub(crate) fn begins_anew(dir: &Path) -> bool {
     fs::exists(&dir.join(REFILL_FILE)).unwrap_or(false)
 }
 

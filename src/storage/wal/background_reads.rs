@@ -64,7 +64,7 @@ impl BackgroundReads {
 
         let began = Instant::now();
         let part = read.await;
-        *turn = Some(Instant::now() + (began.elapsed() * RESTS).min(REST_MAX));
+        *turn = Some(Instant::now() + time::rest_after(began.elapsed(), RESTS, REST_MAX));
         part
     }
 }

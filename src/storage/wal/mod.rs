@@ -64,11 +64,11 @@ use tokio::sync::oneshot;
 use self::index::MaxByIndex;
 pub(crate) use self::log_end::LogEnd;
 use self::memory::SharedLog;
-pub use self::recovery::{Cut, RecoveryReport};
+pub(crate) use self::recovery::RecoveryReport;
 pub(crate) use self::salvage::shadow_log;
-pub use self::salvage::{cut_at_damage, link_log};
+pub(crate) use self::salvage::{cut_at_damage, link_log};
 use self::segment::Segment;
-pub use self::segment::give_back;
+pub(crate) use self::segment::give_back;
 pub(crate) use self::upkeep::corruption;
 pub(crate) use self::zero_fill::{STEP_BYTES, ZeroFill};
 use self::{request::Request, writer::Writer};
@@ -78,21 +78,21 @@ use crate::env::limits;
 use crate::env::task::{self, BatchLimits, QueueError, WorkerQueue, spawn_worker};
 
 /// The longest payload of one entry, in bytes.
-pub const ENTRY_BYTES_MAX: usize = 2 << 20;
+pub(crate) const ENTRY_BYTES_MAX: usize = 2 << 20;
 
 /// The longest segment that can be asked for, in bytes.
-pub const SEGMENT_BYTES_MAX: usize = 120 << 20;
+pub(crate) const SEGMENT_BYTES_MAX: usize = 120 << 20;
 
 /// Requests that one batch gathers at most.
 const BATCH_REQUESTS_MAX: usize = 4096;
 
 /// A Raft group. Every record carries one, so that several groups can share a node later.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct GroupId(pub u32);
+pub(crate) struct GroupId(pub u32);
 
 impl GroupId {
     /// The only group there is yet.
-    pub const ONLY: Self = Self(0);
+    pub(crate) const ONLY: Self = Self(0);
 }
 
 /// The identity of a log entry.
@@ -140,11 +140,11 @@ impl fmt::Debug for LogEntry {
 }
 
 /// Called once, on the writer's thread: with `Ok` after the sync, else with the failure. Must not block.
-pub type OnDurable = Box<dyn FnOnce(io::Result<()>) + Send>;
+pub(crate) type OnDurable = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 /// Called after each sync of the log, with the time that the sync and the writes before it took, and the number of bytes made
 /// durable.
-pub type OnSync = Arc<dyn Fn(Duration, usize) + Send + Sync>;
+pub(crate) type OnSync = Arc<dyn Fn(Duration, usize) + Send + Sync>;
 
 /// Settings and bounds of a log.
 #[derive(Clone)]

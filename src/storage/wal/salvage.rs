@@ -17,7 +17,7 @@ use crate::storage::{StorageError, crashsafe};
 ///
 /// # Errors
 /// `Io`.
-pub fn link_log(from: &Path, to: &Path) -> Result<(), StorageError> {
+pub(crate) fn link_log(from: &Path, to: &Path) -> Result<(), StorageError> {
     let unfinished = to.with_extension("unfinished");
     crashsafe::remove_dir(&unfinished)?;
     crashsafe::remove_dir(to)?;
@@ -64,7 +64,10 @@ fn files(from: &Path, to: &Path) -> Result<Vec<(PathBuf, PathBuf)>, StorageError
 ///
 /// # Errors
 /// `Io`; `Damaged` when nothing can be told of the log.
-pub fn cut_at_damage(dir: &Path, applied: Option<u64>) -> Result<Option<String>, StorageError> {
+pub(crate) fn cut_at_damage(
+    dir: &Path,
+    applied: Option<u64>,
+) -> Result<Option<String>, StorageError> {
     let mut damage = None;
     loop {
         own_what_is_written(dir)?;

@@ -127,7 +127,7 @@ pub(super) fn is_reusable(spare: &Path, sequence: u64) -> bool {
 
 /// Gives a file that was a segment back to the log, which writes over it. That takes half the time of making a new file longer. Returns
 /// false if the file has another name, and so is still needed; or if there are enough of them, or little room.
-pub fn give_back(dir: &Path, file: &Path, sequence: u64) -> io::Result<bool> {
+pub(crate) fn give_back(dir: &Path, file: &Path, sequence: u64) -> io::Result<bool> {
     let bytes = fs::metadata(file)?.len();
     // A short log does not need many soon.
     let is_wanted = list(dir)

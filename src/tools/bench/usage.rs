@@ -2,6 +2,8 @@
 
 use std::{os::unix::fs::MetadataExt, path::Path};
 
+use procfs::{CurrentSI, DiskStat, KernelStats, process::Process};
+
 use crate::env::fs;
 
 const SECTOR_BYTES: u64 = 512;
@@ -21,29 +23,26 @@ pub(super) struct Usage {
 
 impl Usage {
     pub(super) fn of(pid: u32) -> Self {
-        let status = read(&format!("/proc/{pid}/status"));
-        let io = read(&format!("/proc/{pid}/io"));
+        let Ok(process) = Process::new(pid.cast_signed()) else {
+            return Self::default();
+        };
+        let (io, status) = (process.io().ok(), process.status().ok());
         Self {
-            cpu_s: stat_cpu_s(&read(&format!("/proc/{pid}/stat"))),
-            write_bytes: number_after(&io, "write_bytes:"),
-            read_bytes: number_after(&io, "read_bytes:"),
-            peak_rss: number_after(&status, "VmHWM:") * 1024,
+            cpu_s: seconds(process.stat().map_or(0, |it| it.utime + it.stime)),
+            write_bytes: io.map_or(0, |it| it.write_bytes),
+            read_bytes: io.map_or(0, |it| it.read_bytes),
+            peak_rss: status.and_then(|it| it.vmhwm).unwrap_or(0) * 1024,
         }
     }
 }
 
-/// CPU seconds that the whole machine has spent working.
+/// CPU seconds that the whole machine has spent working: not idle, waiting or stolen.
 pub(super) fn machine_cpu_s() -> f64 {
-    let stat = read("/proc/stat");
-    let first = stat.lines().next().unwrap_or_default();
-    let ticks: Vec<u64> = first
-        .split_ascii_whitespace()
-        .skip(1)
-        .filter_map(|ticks| ticks.parse().ok())
-        .collect();
-    // User, nice, system, and interrupts, hard and soft; not idle, waiting or stolen time.
-    let busy = [0, 1, 2, 5, 6].into_iter();
-    seconds(busy.filter_map(|at| ticks.get(at)).sum())
+    let Ok(KernelStats { total, .. }) = KernelStats::current() else {
+        return 0.0;
+    };
+    let interrupts = total.irq.unwrap_or(0) + total.softirq.unwrap_or(0);
+    seconds(total.user + total.nice + total.system + interrupts)
 }
 
 /// Bytes written to the device that holds a directory, by anybody.
@@ -51,41 +50,19 @@ pub(super) fn device_write_bytes(dir: &Path) -> u64 {
     let Ok(found) = fs::metadata(dir) else {
         return 0;
     };
-    let device = found.dev();
-    let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
-    let lines = read("/proc/diskstats");
-    let of = |line: &str| {
-        let fields: Vec<&str> = line.split_ascii_whitespace().collect();
-        let is_it = fields.first()?.parse() == Ok(major) && fields.get(1)?.parse() == Ok(minor);
-        is_it.then(|| fields.get(9)?.parse::<u64>().ok()).flatten()
+    let is_it = |it: &DiskStat| {
+        rustix::fs::makedev(it.major.cast_unsigned(), it.minor.cast_unsigned()) == found.dev()
     };
-    lines.lines().find_map(of).unwrap_or_default() * SECTOR_BYTES
-}
-
-fn stat_cpu_s(stat: &str) -> f64 {
-    // The name, in brackets, may contain anything.
-    let (_, rest) = stat.rsplit_once(')').unwrap_or_default();
-    let fields: Vec<&str> = rest.split_ascii_whitespace().collect();
-    let ticks = |at: usize| fields.get(at)?.parse::<u64>().ok();
-    seconds(ticks(11).unwrap_or_default() + ticks(12).unwrap_or_default())
+    let disk = procfs::diskstats()
+        .unwrap_or_default()
+        .into_iter()
+        .find(is_it);
+    disk.map_or(0, |it| it.sectors_written * SECTOR_BYTES)
 }
 
 #[expect(clippy::cast_precision_loss, reason = "hundredths of a second")]
 fn seconds(ticks: u64) -> f64 {
     ticks as f64 / rustix::param::clock_ticks_per_second() as f64
-}
-
-fn number_after(text: &str, key: &str) -> u64 {
-    let line = text.lines().find_map(|line| line.strip_prefix(key));
-    let number = line.and_then(|line| line.split_ascii_whitespace().next());
-    number
-        .and_then(|number| number.parse().ok())
-        .unwrap_or_default()
-}
-
-fn read(path: &str) -> String {
-    let bytes = fs::read(Path::new(path)).unwrap_or_default();
-    String::from_utf8_lossy(&bytes).into_owned()
 }
 
 #[cfg(test)]
@@ -98,12 +75,5 @@ mod tests {
         assert!(spent(Usage::of(std::process::id())) > 0.0);
         assert!(machine_cpu_s() > 0.0);
         assert!(spent(Usage::of(u32::MAX)) == 0.0);
-    }
-
-    #[test]
-    fn a_name_with_brackets_is_no_trap() {
-        let stat = "7 (a) b) S 1 7 7 0 -1 0 0 0 0 0 200 100 0 0 20";
-        let ticks = rustix::param::clock_ticks_per_second() as f64;
-        assert!((stat_cpu_s(stat) - 300.0 / ticks).abs() < 1e-9);
     }
 }

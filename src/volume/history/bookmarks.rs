@@ -1,6 +1,6 @@
 //! The bookmarks of a worker of `run`, and what its hosts tell the servers about their disks.
 
-use super::locate::{NO_HISTORY, NO_TIMELINE};
+use super::locate::NO_HISTORY;
 use crate::{
     client::{
         Client, ClientError,
@@ -25,14 +25,9 @@ fn with_timeline(
     mut found: pb::LocateResponse,
     what: &str,
 ) -> Result<(pb::Timeline, pb::LocateResponse), ClientError> {
-    let why = if found.history.is_some() {
-        NO_TIMELINE
-    } else {
-        NO_HISTORY
-    };
     let timeline = found.timeline.take().ok_or_else(|| ClientError::Refused {
         what: what.into(),
-        why: why.into(),
+        why: NO_HISTORY.into(),
     })?;
     Ok((timeline, found))
 }

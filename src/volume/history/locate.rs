@@ -18,7 +18,6 @@ pub(crate) const POSITION: &str = "pos:";
 pub(super) const NO_HISTORY: &str = "the worker has no point-in-time history. Only workers of \
      `dos-cluster run` have one, which begins with their first write after all servers were \
      upgraded; other workers are restored to a checkpoint (`dos-cluster checkpoint list`)";
-pub(super) const NO_TIMELINE: &str = "bookmarks and positions need release 0.3.0 on all servers";
 
 /// An earlier state, as it is asked for.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -155,7 +154,6 @@ impl Client {
                 found = self.ask_for(worker, unix_ms).await?;
                 return by_time(&found, unix_ms, until_unix_ms).map_err(refuse);
             }
-            _ if found.timeline.is_none() => return Err(refuse(NO_TIMELINE.into())),
             When::Position(position) => Ok(*position),
             When::Bookmark(name) => {
                 let bookmark = found

@@ -19,7 +19,7 @@ use crate::{
         task,
         time::{self, Duration},
     },
-    pb::{self, },
+    pb::{self},
 };
 
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);

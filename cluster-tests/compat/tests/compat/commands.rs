@@ -5,7 +5,7 @@ use std::{
 };
 
 use bytes::{Bytes, BytesMut};
-use dos_cluster::codec::ops::{Op, OpRecord, encode};
+use dos_cluster::internals::codec::ops::{Op, OpRecord, encode};
 use dos_cluster_tests::{CliOutput, TestCluster, cli, wait::check};
 use serde_json::{Deserializer, Value};
 use tokio::io::{AsyncBufReadExt, BufReader};

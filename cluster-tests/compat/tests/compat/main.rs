@@ -12,6 +12,7 @@ mod crashed;
 mod data;
 mod interfaces;
 mod settings;
+mod stopped;
 mod upgrade;
 
 /// Whether `make record-release` runs the tests. They then rewrite their files in `data`.

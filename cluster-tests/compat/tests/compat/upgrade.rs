@@ -1,4 +1,4 @@
-//! Nodes, commands and workers of a release beside those of this build. `make upgrade-from-COMMIT` runs this with that release's program.
+//! Nodes, commands and workers of the last release beside those of this build. `make upgrade-test` runs this with that release's program.
 
 use std::{
     path::{Path, PathBuf},
@@ -7,7 +7,8 @@ use std::{
 
 use dos_cluster::{
     client::{Client, Floor, FoldOptions, JournaledDir, JournaledDirOptions},
-    domain::{CheckpointId, ClusterVersion, WorkerRef},
+    domain::{CheckpointId, WorkerRef},
+    internals::ClusterVersion,
 };
 use dos_cluster_tests::{
     CliOutput, ClusterOptions, Load, LoadOptions, TestCluster, assert_pattern, cli,
@@ -17,29 +18,8 @@ use dos_cluster_tests::{
 /// What the leader logs when new commands may be written.
 const RAISED: &str = "all members know this version of the cluster";
 
-fn released() -> PathBuf {
+pub(crate) fn released() -> PathBuf {
     std::env::var_os("RELEASED_PROGRAM").unwrap().into()
-}
-
-/// Whether the release knows this version of the cluster, which is `HISTORY` or a later one.
-fn release_knows(version: ClusterVersion) -> bool {
-    let said = cli::command_of(&released())
-        .arg("--version")
-        .output()
-        .unwrap();
-    match String::from_utf8(said.stdout)
-        .unwrap()
-        .split_whitespace()
-        .nth(1)
-    {
-        Some("0.1.0") => false,
-        Some("0.2.0") => version <= ClusterVersion::HISTORY,
-        Some("0.3.0") => version <= ClusterVersion::CONTROL,
-        Some("0.4.0") => version <= ClusterVersion::XATTRS,
-        Some("0.5.0") => version <= ClusterVersion::JOBS,
-        Some("0.6.0") => version <= ClusterVersion::DEPLOY_RECORDS,
-        other => panic!("add the cluster version of release {other:?} here"),
-    }
 }
 
 /// Stops a node in order and starts another build on its directory.
@@ -55,22 +35,15 @@ async fn assert_release_refuses(cluster: &mut TestCluster, place: usize) {
     cluster.nodes[place].terminate().await;
     cluster.nodes[place].program = released();
     let refused = cluster.nodes[place].fails_to_start().await;
-    assert!(
-        [
-            "format 2",
-            &format!("format version {}", ClusterVersion::NEWEST)
-        ]
-        .iter()
-        .any(|words| refused.stderr.contains(words)),
-        "{refused:?}"
-    );
+    let newest = format!("format version {}", ClusterVersion::NEWEST);
+    assert!(refused.stderr.contains(&newest), "{refused:?}");
     cluster.nodes[place].program = cli::binary().into();
     cluster.nodes[place].start();
     cluster.ready().await;
 }
 
 /// Whether the cluster has the newest version. The release may have raised it to its own before.
-fn is_raised(cluster: &TestCluster) -> bool {
+pub(crate) fn is_raised(cluster: &TestCluster) -> bool {
     let newest = format!("version={}", ClusterVersion::NEWEST);
     let mut nodes = cluster.nodes.iter();
     nodes.any(|node| node.line_since(0, &[RAISED, &newest]).is_some())
@@ -87,7 +60,6 @@ async fn a_cluster_is_upgraded_node_by_node_under_load_and_goes_back_only_within
     };
     let mut cluster = TestCluster::start_with(options).await;
     let new = cli::binary().to_owned();
-    let is_same_version = release_knows(ClusterVersion::NEWEST);
     let load = Load::start(&cluster.client(), "job/w/log", LoadOptions::default()).await;
 
     phase("a new node leads two old ones");
@@ -109,7 +81,7 @@ async fn a_cluster_is_upgraded_node_by_node_under_load_and_goes_back_only_within
 
     phase("the others follow");
     for place in (0..3).filter(|place| *place != first) {
-        assert!(is_same_version || !is_raised(&cluster));
+        assert!(!is_raised(&cluster));
         replace(&mut cluster, place, &new).await;
         load.advance(1 << 20).await;
     }
@@ -120,12 +92,7 @@ async fn a_cluster_is_upgraded_node_by_node_under_load_and_goes_back_only_within
     load.advance(8 << 20).await;
 
     let back = cluster.follower().await;
-    if is_same_version {
-        phase("the old program still works on this data");
-        replace(&mut cluster, back, &old).await;
-    } else {
-        assert_release_refuses(&mut cluster, back).await;
-    }
+    assert_release_refuses(&mut cluster, back).await;
 
     let (journal, seed) = (load.journal().clone(), load.seed());
     let total = load.stop().await;
@@ -284,28 +251,33 @@ async fn the_data_the_backups_and_the_hosts_of_run_go_on_after_an_upgrade() {
         .unwrap()
         .stat
         .unwrap();
-    assert_eq!(
-        stat.folded.unwrap().own_from < 50 << 20,
-        release_knows(ClusterVersion::HISTORY),
-        "the servers fold at a host's request, but decline a host's own folds"
-    );
+    let own_from = stat.folded.unwrap().own_from;
+    assert!(own_from < 50 << 20, "the servers fold at a host's request");
 
     phase("both programs read it all");
     let read = "$OLD run $DB --dir b -- cat b/orders; $NEW run $DB --dir a -- cat a/orders
         $NEW backup restore backup $DB --to saved >&2; cat saved/orders
         $NEW worker rewind shop/db --at $(cat before) --yes >&2; $OLD run $DB --dir b -- cat b/orders";
     assert_eq!(sh(&cluster, read).await, "coffee\ncoffee\ntea\ntea\n");
-    if release_knows(ClusterVersion::HISTORY) {
-        phase("the release's history is there, and its rewinds can be undone by their time");
-        let back = "undo=$($OLD worker rewind shop/db --at $(cat first) --yes -o json | jq -r .undo); $NEW run $DB --dir a -- cat a/orders
+
+    phase("the release's history is there, and its rewinds can be undone by their time");
+    let back = "undo=$($OLD worker rewind shop/db --at $(cat first) --yes -o json | jq -r .undo); $NEW run $DB --dir a -- cat a/orders
             $OLD ${undo#dos-cluster} --yes >&2; $NEW run $DB --dir a -- cat a/orders";
-        assert_eq!(sh(&cluster, back).await, "water\ntea\n");
-    }
+    assert_eq!(sh(&cluster, back).await, "water\ntea\n");
     cluster.finish().await;
 }
 
-/// For a release that has extended attributes: each program reads those of the other.
-async fn assert_attributes_stay(mut cluster: TestCluster) {
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the program of the release, which `make upgrade-test` builds"]
+async fn each_program_reads_the_extended_attributes_of_the_other() {
+    if !mounts::are_allowed() || !needs::has_fuse() {
+        return;
+    }
+    let options = ClusterOptions {
+        program: Some(released()),
+        ..ClusterOptions::new(1)
+    };
+    let mut cluster = TestCluster::start_with(options).await;
     let write = "$OLD run $DB --dir a -- sh -ec 'touch a/f; setfattr -n user.old -v tea a/f'
         $NEW run $DB --dir a -- setfattr -n user.new -v pot a/f";
     sh(&cluster, write).await;
@@ -330,64 +302,8 @@ async fn assert_attributes_stay(mut cluster: TestCluster) {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the program of the release, which `make upgrade-test` builds"]
-async fn extended_attributes_wait_for_all_servers_and_all_hosts_of_run() {
-    if !release_knows(ClusterVersion::CONTROL) || !mounts::are_allowed() || !needs::has_fuse() {
-        return;
-    }
-    let options = ClusterOptions {
-        program: Some(released()),
-        ..ClusterOptions::new(1)
-    };
-    let mut cluster = TestCluster::start_with(options).await;
-    if release_knows(ClusterVersion::XATTRS) {
-        return assert_attributes_stay(cluster).await;
-    }
-
-    phase("with an old server, an import lists what it drops and widens no access");
-    let said = sh(&cluster, "mkdir -p a/d; install -m 600 /dev/null a/f; setfacl -m u:1000:rw a/f; setfattr -n user.origin a/d
-        $NEW run $DB --dir a --import -- sh -ec 'test $(stat -c %a a/f) = 600; ! setfattr -n user.a a/f' 2>&1").await;
-    for words in [
-        "not kept: the ACL",
-        "user.origin of",
-        "not supported",
-        "are refused",
-    ] {
-        assert!(said.contains(words), "{said}");
-    }
-
-    replace(&mut cluster, 0, &cli::binary().to_owned()).await;
-    eventually(RAISED, SETTLE_WITHIN, async || {
-        check(is_raised(&cluster), String::new)
-    })
-    .await;
-    phase("an old host that is down is not locked out, and reads an exchange");
-    let attributes = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../python/programs/attributes.py"
-    );
-    sh(&cluster, &format!("$OLD run $DB --dir b --standby --host-name b -- true
-        $NEW run $DB --dir a -- sh -ec 'python3 {attributes} exchange a/d a/f; ! setfacl -m u:1000:r a/f'
-        $NEW worker show shop/db | grep 'BEFORE 0.4.0 .* b (pid'
-        $OLD run $DB --dir b --standby --host-name b -- test -d b/f -a -f b/d")).await;
-
-    phase("its upgrade allows them in the same mount, and then the release refuses the files");
-    let said = sh(
-        &cluster,
-        "$NEW run $DB --dir a -- sh -ec 'if setfattr -n user.a a/f; then exit 1; fi
-            $NEW run $DB --dir b --standby --host-name b -- true &
-            until setfattr -n user.a -v tea a/f; do sleep 0.1; done'
-        for dir in b c; do $OLD run $DB --dir $dir -- echo started 2>&1 | grep -q 'store 2'; done
-        $NEW run $DB --dir b -- getfattr --only-values -n user.a b/f",
-    )
-    .await;
-    assert_eq!(said, "tea");
-    cluster.finish().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the program of the release, which `make upgrade-test` builds"]
 async fn a_volume_is_upgraded_under_load_and_its_base_is_shared_without_a_copy() {
-    if !release_knows(ClusterVersion::BOOKMARKS) || !mounts::are_allowed() || !needs::has_fuse() {
+    if !mounts::are_allowed() || !needs::has_fuse() {
         return;
     }
     let options = ClusterOptions {
@@ -461,8 +377,7 @@ pub(crate) async fn is_archived(cluster: &TestCluster) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the program of the release, which `make upgrade-test` builds"]
 async fn an_archive_of_the_release_opens_and_goes_on() {
-    // Bookmarks and the archive came with the same release.
-    if !release_knows(ClusterVersion::BOOKMARKS) || !mounts::are_allowed() || !needs::has_fuse() {
+    if !mounts::are_allowed() || !needs::has_fuse() {
         return;
     }
     let options = ClusterOptions {
@@ -504,7 +419,7 @@ async fn an_archive_of_the_release_opens_and_goes_on() {
         "1\nwater\ntea\ncoffee\n".repeat(2)
     );
 
-    phase("a new base shares the release's, and a release without such bases refuses it");
+    phase("a new base shares the release's");
     eventually(RAISED, SETTLE_WITHIN, async || {
         check(is_raised(&cluster), String::new)
     })
@@ -516,10 +431,7 @@ async fn an_archive_of_the_release_opens_and_goes_on() {
     .await;
     is_archived(&cluster).await;
     let prune = "$OLD backup prune archive --key-file key --keep-last 1 --keep-within 0s";
-    match release_knows(ClusterVersion::PIECES) {
-        true => sh(&cluster, prune).await,
-        false => sh(&cluster, &format!("{prune} 2>&1 | grep 'has format 2'")).await,
-    };
+    sh(&cluster, prune).await;
     let prune = "$NEW backup prune archive --key-file key --keep-last 1 --keep-within 0s >&2
         for at in first latest; do
             rm -rf copy; $NEW backup restore archive $DB --key-file key --at $at --path orders --to copy >&2; cat copy/orders

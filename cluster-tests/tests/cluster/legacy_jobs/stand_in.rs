@@ -13,7 +13,7 @@ use std::{
 };
 
 use bytes::{Bytes, BytesMut};
-use dos_cluster::codec::{
+use dos_cluster::internals::codec::{
     evlog::{self, Event, EventReader},
     ops::{self, Op, OpRecord},
 };

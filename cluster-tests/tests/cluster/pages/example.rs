@@ -50,3 +50,22 @@ fn the_rust_of_the_pages_is_what_is_compiled_here() {
         }
     }
 }
+
+#[path = "../../../../src/docs/example.rs"]
+#[allow(
+    dead_code,
+    clippy::print_stdout,
+    reason = "a test has other arguments than `main` takes"
+)]
+mod front_page;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_program_on_the_front_page_of_the_library_goes_on_in_another_directory() {
+    let cluster = dos_cluster_tests::TestCluster::start(1).await;
+    for (directory, starts) in [("a", 1), ("a", 2), ("b", 3)] {
+        let directory = cluster.dir().join(directory);
+        let counted = front_page::count(cluster.nodes[0].address(), &directory).await;
+        assert_eq!(counted.unwrap(), starts);
+    }
+    cluster.finish().await;
+}

@@ -148,7 +148,7 @@ async fn a_server_without_room_for_a_second_copy_rehearses_is_backed_up_and_is_r
     let sum = change(&host, &uploads(160)).await;
 
     phase("a rehearsal");
-    let since = dos_cluster::env::time::unix_millis();
+    let since = dos_cluster::internals::env::time::unix_millis();
     eventually("the volume is verified", WITHIN, async || {
         let mut all = Vec::new();
         for place in 0..3 {

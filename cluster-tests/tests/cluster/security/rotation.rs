@@ -4,7 +4,7 @@ use std::{path::Path, time::Duration};
 
 use dos_cluster::{
     client::{Client, ClientOptions, ErrorKind},
-    env::net::{self, ChannelOptions},
+    internals::env::net::{self, ChannelOptions},
     pb::{self, workers_client::WorkersClient},
 };
 use dos_cluster_tests::{

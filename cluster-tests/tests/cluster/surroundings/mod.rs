@@ -209,7 +209,7 @@ async fn leak(to: &str) -> std::io::Result<TcpStream> {
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_that_leak_connections_end_no_node_and_lock_nobody_out() {
     const DESCRIPTORS: usize = 1024;
-    dos_cluster::env::limits::raise_open_files().unwrap(); // this end of them needs as many
+    dos_cluster::internals::env::limits::raise_open_files().unwrap(); // this end of them needs as many
     let mut cluster = TestCluster::waiting(ClusterOptions::new(3)).await;
     cluster.allow("connections of");
     for node in &mut cluster.nodes {

@@ -92,7 +92,7 @@ async fn bad_frames_a_peer_that_never_reads_and_ten_thousand_idle_connections_hu
     timeout(Duration::from_secs(2), flood).await.ok(); // it is closed, or held back
     others_are_answered(&address).await;
 
-    dos_cluster::env::limits::raise_open_files().unwrap(); // this end of them needs as many
+    dos_cluster::internals::env::limits::raise_open_files().unwrap(); // this end of them needs as many
     phase(
         "two thousand that hold as much as they can: a long directory, and half of a long request",
     );

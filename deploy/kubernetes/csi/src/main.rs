@@ -22,8 +22,8 @@ use anyhow::Result;
 use clap::{Parser, Subcommand};
 use dos_cluster::{
     client::{Client, ClientError, ClientOptions, Floor},
-    codec::wire::worker_from_pb,
     domain::{JobName, WorkerRef},
+    internals::codec::wire::worker_from_pb,
     pb::WorkerStat,
 };
 use tokio::signal::unix::{SignalKind, signal};

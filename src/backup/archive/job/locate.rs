@@ -67,20 +67,23 @@ impl ArchivedJob {
             now
         };
 
-        let mut why_not = None;
+        let (mut why_not, mut is_thinned) = (None, false);
         for (nth, head) in self.heads.iter().enumerate() {
             let all = head.chain.listed_manifests().await?;
             let Some((place, are_dates_wrong)) = choose(&all, at, now) else {
                 let since_ms = head.readable().map(|it| it.manifest.since_ms);
-                why_not = match all.first() {
+                let Some(first) = all.first() else {
                     // All of its manifests are lost.
-                    None => return self.latest().map(|it| FoundJob::new(it, None)),
-                    Some(_) if since_ms.is_some_and(|it| it <= at) => Some(THINNED.to_owned()),
-                    Some(first) => why_not.filter(|it| it == THINNED).or_else(|| {
-                        let start = exact_time(first.name.unix_ms);
-                        Some(format!("the job's archive begins at {start}"))
-                    }),
+                    return self.latest().map(|it| FoundJob::new(it, None));
                 };
+                is_thinned |= since_ms.is_some_and(|it| it <= at);
+                why_not = Some(match is_thinned {
+                    true => THINNED.to_owned(),
+                    false => format!(
+                        "the job's archive begins at {}",
+                        exact_time(first.name.unix_ms)
+                    ),
+                });
                 continue;
             };
 

@@ -39,7 +39,7 @@ pub(super) use preflight::Others;
 
 /// A legacy worker that is to be restored.
 #[derive(Debug)]
-pub(super) struct Legacy {
+pub(crate) struct Legacy {
     family: Family,
     target: SharedDir,
     /// The new addresses; `None` if the current ones stay.

@@ -32,7 +32,7 @@ use target::TargetDir;
 
 /// A worker with a directory for itself, which is to be restored.
 #[derive(Debug)]
-pub(super) struct Native {
+pub(crate) struct Native {
     pub(super) target: TargetDir,
     /// Journals whose files could not be in the directory. None of our workers makes such journals; they stay in the cluster.
     reserved: Vec<RefusedPath>,

@@ -29,7 +29,7 @@ use crate::{
 };
 
 #[derive(Debug)]
-pub(super) struct Volume {
+pub(crate) struct Volume {
     pub(crate) native: Native,
     /// The paths that a copy is limited to, if any.
     pub(super) only: Vec<PathBuf>,

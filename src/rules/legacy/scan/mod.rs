@@ -13,7 +13,7 @@ mod tests;
 
 pub use checkpoint_ids::CheckpointIdsScan;
 pub use event_log::EventLogScan;
-pub use journal::JournalScan;
+pub(crate) use journal::JournalScan;
 
 use crate::domain::{Offset, legacy::CheckpointIds};
 

@@ -14,7 +14,7 @@ use std::{
 };
 
 use anyhow::Result;
-use dos_cluster::{client::Silences, domain::WorkerRef};
+use dos_cluster::{domain::WorkerRef, internals::Silences};
 use futures::future::join_all;
 use k8s_openapi::{
     api::{

@@ -2,14 +2,13 @@
 
 use std::{
     collections::HashSet,
-    ffi::OsString,
     fs::{self, DirBuilder},
     io,
-    os::unix::{ffi::OsStringExt, fs::DirBuilderExt},
+    os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
 };
 
-use dos_cluster::domain::WorkerRef;
+use dos_cluster::{domain::WorkerRef, internals::MountEntry};
 use rustix::{
     io::Errno,
     mount::{MountFlags, UnmountFlags, mount_bind, mount_remount, unmount},
@@ -27,7 +26,7 @@ pub(super) struct Mount {
 
 pub(super) fn all() -> io::Result<Vec<Mount>> {
     let table = fs::read("/proc/self/mountinfo")?;
-    Ok(table.split(|it| *it == b'\n').filter_map(parse).collect())
+    Ok(parse(&table))
 }
 
 /// Whether a process has one of these devices mounted outside the directories `except`, as a container has. Needs the host's `/proc`.
@@ -40,32 +39,22 @@ pub(super) fn is_any_used(devices: &[String], except: &[&Path]) -> io::Result<bo
     let is_use = |it: Mount| {
         devices.contains(&it.device) && !except.iter().any(|dir| it.point.starts_with(dir))
     };
-    Ok(tables.any(|table| table.split(|it| *it == b'\n').filter_map(parse).any(is_use)))
+    Ok(tables.any(|table| parse(&table).into_iter().any(is_use)))
 }
 
-fn parse(line: &[u8]) -> Option<Mount> {
-    let fields: Vec<_> = line.split(|it| *it == b' ').collect();
-    let text = |at: usize| str::from_utf8(fields.get(at)?).ok();
-    let dash = fields.iter().position(|it| *it == b"-")?;
-    let worker = text(dash + 2)?.strip_prefix("dos-cluster:")?.parse().ok()?;
-    text(dash + 1)?.starts_with("fuse").then_some(Mount {
-        worker,
-        point: unescape(fields.get(4)?),
-        device: text(2)?.into(),
-        is_read_only: text(5)?.starts_with("ro"),
-    })
-}
-
-/// The table has a space, a tab, a newline and a backslash as three octal digits.
-fn unescape(mut field: &[u8]) -> PathBuf {
-    let mut bytes = Vec::new();
-    while let [first, rest @ ..] = field {
-        let digits = rest.get(..3).filter(|_| *first == b'\\');
-        let escaped = digits.and_then(|it| u8::from_str_radix(str::from_utf8(it).ok()?, 8).ok());
-        bytes.push(escaped.unwrap_or(*first));
-        field = &rest[if escaped.is_some() { 3 } else { 0 }..];
-    }
-    OsString::from_vec(bytes).into()
+fn parse(table: &[u8]) -> Vec<Mount> {
+    let of_run = |it: MountEntry| {
+        Some(Mount {
+            worker: it.source.strip_prefix("dos-cluster:")?.parse().ok()?,
+            point: it.point,
+            device: it.device,
+            is_read_only: it.is_read_only,
+        })
+    };
+    let all = MountEntry::all_in(table).into_iter();
+    all.filter(|it| it.kind.starts_with("fuse"))
+        .filter_map(of_run)
+        .collect()
 }
 
 /// Makes `files` visible at `target`. A read-only mount is prepared at `scratch`, because a later change would not reach the host.
@@ -106,7 +95,7 @@ mod tests {
         let found = parse(
             br"90 31 0:54 / /k/a\040b ro,nosuid shared:7 master:2 - fuse dos-cluster:shop/db-1 rw",
         );
-        let found = found.expect("it is one of run");
+        let found = &found[0];
         assert_eq!(
             (found.point.to_str(), &*found.device, found.is_read_only),
             (Some("/k/a b"), "0:54", true)
@@ -114,8 +103,8 @@ mod tests {
         assert_eq!(found.worker.to_string(), "shop/db-1");
         assert_eq!(
             parse(b"91 31 0:55 / /k/c rw - tmpfs dos-cluster:shop/db-1 rw"),
-            None
+            []
         );
-        assert_eq!(parse(b""), None);
+        assert_eq!(parse(b""), []);
     }
 }

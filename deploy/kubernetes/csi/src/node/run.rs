@@ -68,7 +68,7 @@ impl Run {
             .arg("--max-size-file")
             .arg(copy.size())
             .args(["--", "sh", "-c", "echo; read -r _; exit 0"])
-            .envs([dos_cluster::env::net::known_names()])
+            .envs([dos_cluster::internals::env::net::known_names()])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
