@@ -101,6 +101,8 @@ def discard_and_mix_checkpoints(it: Release) -> None:
     it.tries("job bookmark saved third")
     it.tries("job set saved --keep-checkpoints 0")
     it.checkpoints("saved", "4 5", "a b")
+    # Otherwise the next leader would expire a checkpoint, at some moment of the test.
+    it.tries("job set saved --keep-checkpoints 10")
     it.tries("worker rm saved/b")
     it.tries("job set saved --max-bytes 1GiB")
     it.tries("endpoint set saved/a control=10.0.0.7:3131")

@@ -49,9 +49,9 @@ pub(crate) mod retry;
 pub(crate) mod small_file;
 mod stream_job;
 mod survey;
-#[cfg(all(test, feature = "server"))]
+#[cfg(test)]
 pub(crate) mod testing;
-#[cfg(all(test, feature = "server"))]
+#[cfg(test)]
 pub(crate) mod tests;
 pub(crate) mod volume;
 mod waiting;

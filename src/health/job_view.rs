@@ -58,6 +58,7 @@ pub(crate) fn for_job(all: pb::StatusResponse, job: &JobName) -> pb::StatusRespo
         is_stalled: all.is_stalled,
         has_lost_entries: all.has_lost_entries,
         is_dev: all.is_dev,
+        awaits_upgrade: all.awaits_upgrade,
 
         largest_job: if is_largest {
             all.largest_job

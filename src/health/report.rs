@@ -384,10 +384,12 @@ impl Report {
                 ))
             }
         };
-        self.healthy = self.problem.is_none();
-        if !self.healthy && !self.takes_no_data {
+        if self.problem.is_some() && !self.takes_no_data {
             self.leader = None;
         }
+        let awaits_upgrade = witness.and_then(|it| text(&it.status().awaits_upgrade));
+        self.problem = self.problem.take().or(awaits_upgrade);
+        self.healthy = self.problem.is_none();
     }
 }
 

@@ -28,21 +28,8 @@ pub(crate) struct GoneFile {
     pub needed_by: Option<CheckpointId>,
 }
 
-/// Finds the files that are gone, and whose journals [`DirMirror::start_deleting`](super::DirMirror::start_deleting) would remove, or
-/// keep for now. Changes nothing.
-///
-/// # Errors
-/// As any call.
-pub(super) async fn find_gone(
-    client: &Client,
-    options: &MirrorOptions,
-) -> Result<Vec<GoneFile>, ClientError> {
-    Ok(preview(client, options, &MirrorSettings::default())
-        .await?
-        .0)
-}
-
-/// As [`find_gone`]; also returns the journals that stay because their files were never seen here.
+/// Finds the files that are gone, whose journals a deleting mirror would remove or keep for now, and the journals that stay because
+/// their files were never seen here. Changes nothing.
 pub(crate) async fn preview(
     client: &Client,
     options: &MirrorOptions,

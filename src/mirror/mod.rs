@@ -90,7 +90,8 @@ pub(crate) struct MirrorOptions {
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub(crate) struct MirrorSettings {
-    /// Remove the journals of files that are gone, as [`DirMirror::start_deleting`] does.
+    /// Remove the journals whose files were mirrored from this directory and are gone, as soon as no checkpoint needs them that is
+    /// the job's recovery line or newer. Nothing is removed while the directory has no file to mirror: it may be a missing disk.
     pub delete: bool,
     /// Where the mirror keeps its own files; created if it is missing. By default the mirrored directory.
     pub state_dir: Option<PathBuf>,
@@ -175,24 +176,6 @@ impl DirMirrorView {
 
 impl DirMirror {
     /// Starts the mirror. Once there is a first file, the worker is opened, and registered if it is new.
-    #[must_use]
-    pub(crate) fn start(client: &Client, options: MirrorOptions) -> Self {
-        Self::start_with(client, options, MirrorSettings::default())
-    }
-
-    /// Starts a mirror that also removes journals from the cluster: those whose files were mirrored from this directory and are
-    /// gone, as soon as no checkpoint needs them that is the job's recovery line or newer. It removes nothing while the directory
-    /// has no file to mirror, for then it may be a disk that is not there.
-    #[must_use]
-    pub(crate) fn start_deleting(client: &Client, options: MirrorOptions) -> Self {
-        let settings = MirrorSettings {
-            delete: true,
-            state_dir: None,
-        };
-        Self::start_with(client, options, settings)
-    }
-
-    /// Starts a mirror with further options.
     #[must_use]
     pub(crate) fn start_with(
         client: &Client,

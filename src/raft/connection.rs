@@ -27,7 +27,7 @@ use tonic::{Code, Status};
 use crate::{
     domain::limits::MESSAGE_BYTES_MAX,
     env::{
-        net::{Connection, Dialer, Traffic, Transport},
+        net::{Dialer, Traffic, Transport},
         time,
     },
     pb,
@@ -249,14 +249,7 @@ pub struct Handshake {
 }
 
 impl Handshake {
-    /// Reads the first message, in which the other side says who it is.
-    ///
-    /// # Errors
-    /// When it stays silent, or sends something else.
-    pub async fn read(connection: Connection) -> io::Result<Self> {
-        Self::read_from(connection.into()).await
-    }
-
+    /// Reads the first message, in which the other side says who it is. Fails when it stays silent, or sends something else.
     pub(crate) async fn read_from(mut connection: Transport) -> io::Result<Self> {
         connection.socket.connection().notice_vanished_peer()?;
         let (mut incoming, outgoing) = halves(connection);
@@ -331,7 +324,9 @@ mod tests {
                 .await
                 .unwrap()
         });
-        let handshake = Handshake::read(listener.accept().await).await.unwrap();
+        let handshake = Handshake::read_from(listener.accept().await.into())
+            .await
+            .unwrap();
         assert_eq!(*handshake.header(), header());
         let (mut there, _outgoing) = handshake.accept().await.unwrap();
         let (_, mut here) = opened.await.unwrap();
@@ -367,7 +362,9 @@ mod tests {
         let (listener, address) = listener().await;
         let opened =
             task::spawn(async move { connect(&Dialer::default(), &address, header()).await });
-        let handshake = Handshake::read(listener.accept().await).await.unwrap();
+        let handshake = Handshake::read_from(listener.accept().await.into())
+            .await
+            .unwrap();
         handshake
             .refuse(&Status::permission_denied("a stranger"))
             .await;
@@ -385,7 +382,7 @@ mod tests {
             .write_all(&[FIRST_BYTE, 0xff, 0xff, 0xff, 0x7f])
             .await
             .unwrap();
-        let met = Handshake::read(connection).await.unwrap_err();
+        let met = Handshake::read_from(connection.into()).await.unwrap_err();
         assert_eq!(met.kind(), io::ErrorKind::InvalidData);
     }
 }

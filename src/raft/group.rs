@@ -188,12 +188,8 @@ pub(super) fn config(options: &GroupOptions) -> Result<Config, StartError> {
 }
 
 impl Group {
-    /// Recovers the group from its stores and starts it. A group that was never formed waits for [`form`](Self::form) or for
-    /// a leader that has added it.
-    ///
-    /// # Errors
-    /// When the stores cannot be read, or do not fit together.
-    pub async fn start(
+    #[cfg(test)]
+    pub(crate) async fn start(
         options: GroupOptions,
         wal: Wal,
         store: Arc<dyn StateStore>,
@@ -201,6 +197,8 @@ impl Group {
         Self::start_with(Dialer::default(), options, wal, store).await
     }
 
+    /// Recovers the group from its stores and starts it. A group that was never formed waits for [`form`](Self::form) or for
+    /// a leader that has added it. Fails when the stores cannot be read, or do not fit together.
     pub(crate) async fn start_with(
         dialer: Dialer,
         options: GroupOptions,

@@ -420,7 +420,9 @@ mod tests {
         let listener = net::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let follower = task::spawn(async move {
-            let handshake = Handshake::read(listener.accept().await).await.unwrap();
+            let handshake = Handshake::read_from(listener.accept().await.into())
+                .await
+                .unwrap();
             let (mut incoming, mut outgoing) = handshake.accept().await.unwrap();
             for _ in 0..2 {
                 let _: pb::RaftAppendRequest = incoming.message().await.unwrap().unwrap();

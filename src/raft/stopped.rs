@@ -121,13 +121,7 @@ fn newest_record(state: &State) -> u64 {
 /// Goes on behind `last`, the end of a log or of an image, with `member` as the only voter; closes the log. Durable on return. The
 /// first start of the node commits everything before it.
 ///
-/// # Errors
-/// When the log cannot be written.
-pub async fn begin_alone(wal: &wal::Wal, last: wal::LogId, member: Member) -> io::Result<()> {
-    begin_restored(wal, last, member, 0, false).await
-}
-
-/// As [`begin_alone`], for data that are known to have all changes up to a time. [`FencePast`] explains `abandons_later`.
+/// The data are known to have all changes up to `complete_unix_ms`. [`FencePast`] explains `abandons_later`.
 pub(crate) async fn begin_restored(
     wal: &wal::Wal,
     last: wal::LogId,

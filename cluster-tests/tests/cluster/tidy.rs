@@ -98,13 +98,13 @@ fn upward(module: &str, source: &str) -> Vec<String> {
         .collect()
 }
 
-/// Lines that belong elsewhere. Only `lib.rs` asks for a feature, unless a folder has a library that the feature brings. Only the
+/// Lines that belong elsewhere. The `WHOLE` folders ask for no feature, because `lib.rs` does. Only the
 /// rules that replay old logs ask for a cluster version that no server has any more.
 fn misplaced(module: &str, source: &str) -> Vec<String> {
     const WHOLE: [&str; 6] = ["client", "codec", "domain", "mirror", "rules", "volume"];
     const OLD_VERSIONS: &str = "RETENTION FOLDING PRUNING AGREED_TIME LEASES HISTORY BOOKMARKS CONTROL DATING PIECES DEPLOYS XATTRS JOBS ROLLBACKS";
     let is_misplaced = |line: &&str| {
-        let asks_feature = line.contains("feature = ") && !line.contains("all(test, ");
+        let asks_feature = line.contains("feature = ");
         let version = line
             .split_once("ClusterVersion::")
             .and_then(|it| identifier(it.1));

@@ -30,7 +30,7 @@ const BLOCK_BYTES: usize = 1 << 20;
 const HEAD_BYTES: usize = 64;
 
 /// Bytes that can be read at any offset: a file, or the segments of a journal.
-pub(super) trait ReadAt: Send + Sync + 'static {
+pub(crate) trait ReadAt: Send + Sync + 'static {
     /// Fills `buffer` with the bytes from `at` on, or fails.
     fn fill(&self, buffer: &mut [u8], at: u64) -> io::Result<()>;
 }

@@ -7,3 +7,20 @@
 
 mod content;
 mod dir;
+
+use super::{DirMirror, MirrorOptions, MirrorSettings};
+use crate::client::Client;
+
+impl DirMirror {
+    fn start(client: &Client, options: MirrorOptions) -> Self {
+        Self::start_with(client, options, MirrorSettings::default())
+    }
+
+    fn start_deleting(client: &Client, options: MirrorOptions) -> Self {
+        let settings = MirrorSettings {
+            delete: true,
+            state_dir: None,
+        };
+        Self::start_with(client, options, settings)
+    }
+}

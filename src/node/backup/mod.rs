@@ -203,19 +203,6 @@ fn verify_image(backup: &Path, image: &Path) -> Result<LogId, BackupError> {
     end_of_image(mark).map_err(|error| damaged(backup, error.to_string()))
 }
 
-/// Makes a node's data directory of a backup: the beginning of a new cluster, whose only member it is. `progress` is called with
-/// the bytes copied. A directory that an interrupted restore has left is made anew. Must be called inside a runtime.
-///
-/// # Errors
-/// `NotEmpty` and `NoSpace` before anything is written; `Incomplete`, `Damaged`, `Storage`.
-pub(crate) async fn restore(
-    backup: PathBuf,
-    data_dir: PathBuf,
-    progress: impl FnMut(u64) + Send + 'static,
-) -> Result<(ClusterId, NodeId), BackupError> {
-    restore_with(backup, data_dir, OldCluster::LeftAlone, progress).await
-}
-
 /// What becomes of the cluster that a backup was made of.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
@@ -224,23 +211,6 @@ pub(crate) enum OldCluster {
     LeftAlone,
     /// Its members stop serving when they reach the new node, as after a recovery.
     Retired,
-}
-
-/// Like [`restore`], with a choice for the old cluster.
-///
-/// # Errors
-/// As for [`restore`].
-pub(crate) async fn restore_with(
-    backup: PathBuf,
-    data_dir: PathBuf,
-    old: OldCluster,
-    progress: impl FnMut(u64) + Send + 'static,
-) -> Result<(ClusterId, NodeId), BackupError> {
-    let from = backup.clone();
-    let manifest = task::blocking(move || read_manifest(&from)).await?;
-    let restoring = Restoring::begin(manifest.clone(), data_dir).await?;
-    copy_image(&backup, &manifest, &restoring.image, progress).await?;
-    restoring.finish(old).await
 }
 
 /// Copies the files of the image into `to`, and compares them with their checksums.

@@ -41,12 +41,6 @@ impl Setting {
     pub(crate) fn variable(&self) -> String {
         format!("{}{}", layer::VARIABLE_PREFIX, self.key.to_uppercase())
     }
-
-    /// Its name on the command line: `--peer-listen`.
-    #[must_use]
-    pub(crate) fn flag(&self) -> String {
-        format!("--{}", self.key.replace('_', "-"))
-    }
 }
 
 impl fmt::Display for Setting {

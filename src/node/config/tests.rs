@@ -115,7 +115,7 @@ fn what_only_looks_right_in_a_file_is_refused_with_its_line() {
         "listen\u{200b} = 'a:1'",
     ] {
         let found = faults([file(text)]);
-        assert!(found[0].contains("line 1"), "{found:?}");
+        assert!(found[0].starts_with("syntax (dos.toml:1)"), "{found:?}");
     }
     // As some editors of Windows save it.
     let saved = file("\u{feff}heartbeat = '1s'\r\nlisten = 'a:1'\r\n");

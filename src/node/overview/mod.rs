@@ -168,6 +168,7 @@ fn describe(context: &NodeContext, active: &ActiveNode, response: &mut pb::Statu
     let lag = group.lag();
     response.lag_ms = lag.time.as_millis().try_into().ok();
     response.is_stalled = lag.is_stalled;
+    response.awaits_upgrade = super::tasks::cluster_version::too_old(active).unwrap_or_default();
     response.has_lost_entries = status.lost.is_some();
     describe_disk(context, active, response);
     describe_problem(active, &status, response);

@@ -166,8 +166,9 @@ impl pb::workers_server::Workers for Workers {
         let until = deadline(request.metadata(), self.context.config.request_timeout);
         let change = ChangeLease::try_from(request.into_inner()).map_err(NodeError::from)?;
         let (worker, active) = (change.worker.clone(), self.context.active()?);
-        if crate::domain::runner::is_too_old(change.runner.id) {
-            let why = "this host runs a release before 0.6.0, which these servers do not support: upgrade dos-cluster on it";
+        // Who only frees a lease asks for no time, and has no mark.
+        if change.runner.lease_ms > 0 && crate::domain::runner::is_too_old(change.runner.id) {
+            let why = "this host runs a release before 0.4.0, which these servers do not support: upgrade dos-cluster on it";
             return Err(NodeError::Refused(why.into()).into());
         }
         let mut answer = if change.is_routine() {

@@ -48,7 +48,7 @@ pub(in crate::node) fn too_old(active: &ActiveNode) -> Option<String> {
     let version = active.router.group().view().read().version();
     (version < ClusterVersion::OLDEST_SERVED).then(|| {
         "the cluster is new, or has the data of a release before 0.6.0. It serves as soon as all its members run this release; \
-         start those that are down, or remove them with `dos-cluster member remove`"
+         upgrade the others and start those that are down, or remove them with `dos-cluster member remove`"
             .into()
     })
 }

@@ -14,8 +14,7 @@ use crate::{
     env::fs,
     node::recover::StoppedNode,
     raft::{
-        Group, Role, StoppedGroup,
-        stopped::begin_alone,
+        Group, Role, StoppedGroup, begin_restored,
         types::{Entry, Peer, Proposal, entry_to_wal},
     },
     rules::{Command, OpenWorker, encode_command},
@@ -215,7 +214,7 @@ async fn the_only_member_left_keeps_its_whole_log_also_what_no_majority_is_known
     assert_eq!(stopped.state.members().count(), 3);
 
     let me = stopped.state.member(NodeId(1)).cloned().unwrap();
-    begin_alone(&wal, last, me).await.unwrap();
+    begin_restored(&wal, last, me, 0, false).await.unwrap();
     drop(wal);
     let group = Group::start(
         options(dir.path(), 1 << 30),

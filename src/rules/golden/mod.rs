@@ -360,7 +360,7 @@ fn records() -> Vec<(&'static str, Vec<u8>)> {
         ("worker-retired", value::encode_worker(&retired)),
         ("journal-folded", value::encode_journal(&folded)),
         ("journal-base", value::encode_journal(&base)),
-        ("job", value::encode_job(&job)),
+        ("job", value::encode_bounded_job(&job, None)),
         ("place", place.encode()),
         ("chunk", value::seal(b"bytes")),
         ("key-journal", key(Key::Journal(JournalId(5)))),

@@ -350,12 +350,6 @@ pub(crate) fn decode_member(raw: Bytes) -> Result<Member, CodecError> {
     parse::<pb::Member>(MEMBER, raw).map(Member::from)
 }
 
-/// A job's record.
-#[must_use]
-pub(crate) fn encode_job(record: &JobRecord) -> Vec<u8> {
-    encode_bounded_job(record, None)
-}
-
 /// A job's record with its bound of old history.
 pub(crate) fn encode_bounded_job(record: &JobRecord, keep_bytes: Option<u64>) -> Vec<u8> {
     let stored = pb::StoredJob {

@@ -229,7 +229,7 @@ proptest! {
         bit in any::<Index>(), keep in any::<Index>(),
     ) {
         let record = JobRecord { id: JobId(id), job, retention };
-        let raw = encode_job(&record);
+        let raw = encode_bounded_job(&record, None);
         prop_assert_eq!(decode_job(raw.clone().into()), Ok(record));
         prop_assert!(is_damage(decode_job(damage(raw, bit, keep)), JOB));
     }

@@ -34,8 +34,20 @@ async fn an_older_cluster_is_upgraded_only_with_all_servers_stopped() {
     }
     for node in &mut cluster.nodes {
         node.program = cli::binary().into();
-        node.start();
     }
+    cluster.nodes[0].start();
+    cluster.nodes[1].start();
+    eventually(
+        "status says why nothing is served",
+        SETTLE_WITHIN,
+        async || {
+            let status = cluster.cli(&["status"]).await;
+            let is_said = format!("{status:?}").contains("as soon as all its members");
+            check(status.code != 0 && is_said, || format!("{status:?}"))
+        },
+    )
+    .await;
+    cluster.nodes[2].start();
     cluster.ready().await;
     eventually("the version is raised", SETTLE_WITHIN, async || {
         check(is_raised(&cluster), String::new)

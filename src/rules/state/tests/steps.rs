@@ -21,7 +21,7 @@ const WORKERS: [&str; 4] = ["j/a", "j/b", "k/a", "nope/never"];
 const JOURNALS: [&str; 2] = ["x", "y"];
 
 /// Every answer that random steps must meet.
-pub(super) const ANSWERS: [&str; 36] = [
+pub(super) const ANSWERS: [&str; 37] = [
     "CheckpointBeyondTail",
     "CheckpointCommitted",
     "CheckpointNotNewer",
@@ -36,6 +36,7 @@ pub(super) const ANSWERS: [&str; 36] = [
     "JournalFolded",
     "JournalOpened",
     "JournalPruned",
+    "Lease",
     "MemberAnnounced",
     "NoRecoveryLine",
     "NodeAllocated",

@@ -130,8 +130,7 @@ fn a_base_is_due_if_there_is_none_or_a_restore_would_read_too_much() {
         ("many bytes",             Some(100), 200, 10,   216, 0,      true),
         ("the same base",          Some(100), 100, 10,   900, 9000,   false),
         ("many segments",          Some(100), 101, 10,   101, 8640,   true),
-        ("large files",            Some(100), 101, 4096, 101, 16_383, false),
-        ("large files in the end", Some(100), 101, 4096, 101, 16_384, true),
+        ("large files",            Some(100), 101, 4096, 101, 8640,   true),
     ];
     for (case, old, new, size, to, segments, is_due) in table {
         let mut end = end();

@@ -94,9 +94,7 @@ impl World {
     pub(super) fn answer_lease(&self, change: &ChangeLease) -> Outcome {
         let worker = self.worker(&change.worker).unwrap();
         let holder = worker.lease.as_ref().and_then(|lease| lease.now().holder);
-        Outcome::WorkerOpened {
-            epoch: Epoch(worker.epoch()),
-            created: holder.is_some_and(|holder| holder.id == change.runner.id),
-        }
+        let holds = holder.is_some_and(|holder| holder.id == change.runner.id);
+        Outcome::Lease((Epoch(worker.epoch()), holds))
     }
 }
