@@ -66,7 +66,7 @@ mod gateway;
 mod mirror;
 #[cfg(all(feature = "cli", not(without_cli)))]
 mod run;
-#[cfg(all(feature = "server", not(without_client)))]
+#[cfg(all(any(feature = "cli", sim), not(without_client)))]
 mod volume;
 
 // The operator's commands.

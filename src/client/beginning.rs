@@ -31,7 +31,7 @@ impl Client {
     }
 
     /// Reads a part of a journal with the base that ends at `own_from`. Fails if that is gone.
-    pub(super) async fn read_with_base(
+    pub(crate) async fn read_with_base(
         &self,
         journal: &JournalRef,
         own_from: Offset,

@@ -7,12 +7,18 @@
 //! history  names earlier files, finds them, and makes them the newest again
 //! ```
 
+// The simulation has only the history.
+#[cfg(not(sim))]
 mod copy;
 pub(crate) mod history;
+#[cfg(not(sim))]
 mod local;
+#[cfg(not(sim))]
 mod restore;
 
+#[cfg(not(sim))]
 pub(crate) use copy::{Promoted, VolumeCopy};
+#[cfg(not(sim))]
 pub(crate) use local::{
     Affiliation, EPOCH_SHIFT, LastTurn, LocalVolume, Prefetched, VolumeJournal,
 };

@@ -369,6 +369,7 @@ pub(super) fn lock_if_used(directory: &Path) -> Result<Option<DirectoryLock>, Cl
         let path = directory.join(format::RUN_DIR);
         let lock = DirectoryLock::on(fs::open(&path), &path, directory)?;
         // A `run` that was killed with its container, or a host that went down, has left it sealed.
+        #[cfg(not(sim))]
         crate::client::volume::seal::lift_all(directory)
             .map_err(|error| ClientError::local("unseal", directory, error))?;
         return Ok(Some(lock));

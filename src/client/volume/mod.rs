@@ -8,8 +8,13 @@
 //! ```
 
 pub(crate) mod format;
+// These need real files.
+#[cfg(not(sim))]
 mod partial;
+#[cfg(not(sim))]
 pub(crate) mod resync;
+#[cfg(not(sim))]
 pub(crate) mod seal;
 
+#[cfg(not(sim))]
 pub(super) use partial::PartialCopy;

@@ -256,7 +256,7 @@ async fn an_error_names_its_own_cause_and_a_self_signed_store_is_accepted() {
 
     phase("a proxy's page is neither an upload nor a corrupt object");
     site.s3.fail(PUT_PIECE, Fault::Page("text/plain"));
-    let failed = site.run("create --timeout 2s").await;
+    let failed = site.run("create --no-encryption --timeout 2s").await;
     let _ = failed.exits_with(3, &["a page of its own"]);
     site.s3.heal();
     site.done("create").await;

@@ -84,15 +84,15 @@ fn a_link_that_leads_nowhere_is_found() {
     };
     for fine in [
         "see [raft](https://raft.github.io)",
-        "[`State::execute`](domain/commands/mod.rs)",
+        "[`State::execute`](rules/commands/mod.rs)",
         "[the path](#the-path-of-an-append), [up](../README.md#pages)",
     ] {
         assert_eq!(faulty(fine), None, "{fine}");
     }
     for bad in [
-        "[`State::execute`](domain/state/gone.rs)",
-        "[`State::forget_all`](domain/commands/mod.rs)",
-        "[`Realm::apply`](domain/commands/mod.rs)",
+        "[`State::execute`](rules/state/gone.rs)",
+        "[`State::forget_all`](rules/commands/mod.rs)",
+        "[`Realm::apply`](rules/commands/mod.rs)",
         "[the path](#the-path-of-nothing)",
         "[up](../README.md#diary)",
     ] {

@@ -85,6 +85,7 @@ impl Volume {
             padding: folds.get(name).copied().unwrap_or_default(),
             tail: *tail,
         });
+        #[cfg(not(sim))]
         if let Some(source) = source.as_ref().filter(|_| !self.only.is_empty()) {
             staging.clear()?;
             let part = crate::client::volume::PartialCopy {

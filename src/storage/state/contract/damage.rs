@@ -61,3 +61,32 @@ pub(super) fn a_cut_in_a_damaged_chunk_goes_on_and_the_chunk_is_put_back(
         driver.store.verify(&image).unwrap();
     }
 }
+
+pub(super) fn a_flipped_bit_is_never_served(open: &impl Fn(&Path) -> Opened) {
+    let pattern = b"bytes that no other file holds";
+    let (dir, mut driver) = fresh(open);
+    let journal = driver.open_journal("a");
+    driver.append(journal, &[1; 5000]);
+    driver.append(journal, pattern);
+    driver.write();
+    driver.store.flush().unwrap();
+    let crashed = dir.path().join("crashed");
+    crash(&dir.path().join("state"), &crashed);
+    assert_eq!(flip_a_bit_of(pattern, &crashed), 1);
+    let everything = range(0, 5000 + pattern.len());
+    match open(&crashed) {
+        Err(error) => assert!(damaged(&error), "{error}"),
+        Ok(store) => {
+            let error = read_all(&*store, journal, everything, 1 << 20).unwrap_err();
+            assert!(damaged(&error), "{error}");
+            let error = error.to_string();
+            assert!(error.contains(&journal.to_string()), "{error}");
+        }
+    }
+    // A record: the worker's name is in it.
+    let crashed = dir.path().join("crashed-record");
+    crash(&dir.path().join("state"), &crashed);
+    assert_eq!(flip_a_bit_of(b"\x12\x03job\x1a\x02w1", &crashed), 1);
+    let opened = open(&crashed).and_then(|store| store.load());
+    assert!(damaged(&opened.unwrap_err()));
+}

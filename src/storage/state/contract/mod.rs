@@ -53,7 +53,7 @@ pub(super) fn run_all(open: impl Fn(&Path) -> Opened) {
     images::what_is_no_image_is_not_installed(&open);
     images::a_damaged_image_is_refused_and_the_old_state_stays(&open);
     images::an_image_that_lacks_bytes_of_a_journal_is_refused(&open);
-    a_flipped_bit_is_never_served(&open);
+    damage::a_flipped_bit_is_never_served(&open);
     damage::a_cut_in_a_damaged_chunk_goes_on_and_the_chunk_is_put_back(&open);
 }
 
@@ -773,33 +773,4 @@ fn what_was_flushed_survives_a_crash(open: &impl Fn(&Path) -> Opened) {
         assert!(check_is_a_moment_of(&*found, &driver.history) >= flushed);
     }
     driver.check();
-}
-
-fn a_flipped_bit_is_never_served(open: &impl Fn(&Path) -> Opened) {
-    let pattern = b"bytes that no other file holds";
-    let (dir, mut driver) = fresh(open);
-    let journal = driver.open_journal("a");
-    driver.append(journal, &[1; 5000]);
-    driver.append(journal, pattern);
-    driver.write();
-    driver.store.flush().unwrap();
-    let crashed = dir.path().join("crashed");
-    crash(&dir.path().join("state"), &crashed);
-    assert_eq!(flip_a_bit_of(pattern, &crashed), 1);
-    let everything = range(0, 5000 + pattern.len());
-    match open(&crashed) {
-        Err(error) => assert!(damaged(&error), "{error}"),
-        Ok(store) => {
-            let error = read_all(&*store, journal, everything, 1 << 20).unwrap_err();
-            assert!(damaged(&error), "{error}");
-            let error = error.to_string();
-            assert!(error.contains(&journal.to_string()), "{error}");
-        }
-    }
-    // A record: the worker's name is in it.
-    let crashed = dir.path().join("crashed-record");
-    crash(&dir.path().join("state"), &crashed);
-    assert_eq!(flip_a_bit_of(b"\x12\x03job\x1a\x02w1", &crashed), 1);
-    let opened = open(&crashed).and_then(|store| store.load());
-    assert!(damaged(&opened.unwrap_err()));
 }
