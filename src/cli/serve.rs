@@ -104,21 +104,7 @@ impl Serve {
         };
         node.set_dev(self.dev);
         let endpoint = own_endpoint(&config.client_listen, node.client_address());
-        if let Some(archive) = &archive {
-            let client =
-                Client::with_dialer(ClientOptions::new([endpoint.clone()]), node.own_dialer())?;
-            archive::upload::start(archive.clone(), &config, node.archive_feed(), client);
-        }
-        if let Some(every) = config.rehearse_every {
-            let rehearse = Rehearse {
-                endpoint: endpoint.clone(),
-                dir: data_dir.join("rehearsal"),
-                failures: data_dir.join("rehearsal-failures"),
-                every,
-                archive: archive.map(|it| (it, node.archive_feed())),
-            };
-            rehearsal::start(rehearse, node.own_dialer(), node.rehearsals())?;
-        }
+        start_archive_and_rehearsals(&node, &config, archive, &endpoint)?;
         let gateway = legacy
             .map(|listener| {
                 gateway::start(
@@ -177,6 +163,30 @@ impl Serve {
         NodeConfig::from_layers([file, environment, self.flags.0.clone()])
             .map_err(|faults| config_failure(&faults))
     }
+}
+
+fn start_archive_and_rehearsals(
+    node: &Node,
+    config: &NodeConfig,
+    archive: Option<archive::Archive>,
+    endpoint: &str,
+) -> Result<(), Failure> {
+    if let Some(archive) = &archive {
+        let client =
+            Client::with_dialer(ClientOptions::new([endpoint.to_owned()]), node.own_dialer())?;
+        archive::upload::start(archive.clone(), config, node.archive_feed(), client);
+    }
+    if let Some(every) = config.rehearse_every {
+        let rehearse = Rehearse {
+            endpoint: endpoint.to_owned(),
+            dir: config.data_dir.join("rehearsal"),
+            failures: config.data_dir.join("rehearsal-failures"),
+            every,
+            archive: archive.map(|it| (it, node.archive_feed())),
+        };
+        rehearsal::start(rehearse, node.own_dialer(), node.rehearsals())?;
+    }
+    Ok(())
 }
 
 /// The address at which this process reaches its own node: the one listened on, because the advertised one may not lead here.

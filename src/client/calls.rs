@@ -263,7 +263,9 @@ impl Client {
     /// # Errors
     /// `Rejected` with `UnknownJob`; or as any call.
     pub async fn reset_retention(&self, job: &JobName) -> Result<Retention, ClientError> {
-        let reset = pb::ResetRetention::from(job.clone());
+        let reset = pb::ResetRetention {
+            job: job.to_string(),
+        };
         let plan = self.plan(format!("reset the retention of job {job}"), true);
         Ok(unary!(self, plan, JobsClient.reset_retention(reset))?
             .0

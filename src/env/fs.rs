@@ -242,7 +242,6 @@ pub fn takes_direct_io(dir: &Path) -> bool {
 }
 
 /// Alignment of everything that is written past the page cache, in the file and in memory.
-#[cfg(feature = "server")]
 pub const BLOCK_BYTES: usize = 4096;
 
 /// How much room a file takes, holes not counted.

@@ -96,7 +96,7 @@ async fn is_refilled_and_recovered_in_place(setup: &str, is_in_place: &str) {
     if !mounts::are_allowed() {
         return;
     }
-    let (mut cluster, host) = on_host(small(3).for_all_users(), setup).await;
+    let (mut cluster, host) = on_host(small(3).with(&["--insecure"]), setup).await;
     cluster.allow("it was emptied to be refilled");
     let load = Load::start(&cluster.client(), "job/w/log", LoadOptions::default()).await;
     eventually("only a snapshot can refill", SETTLE_WITHIN, async || {
