@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use super::limits::{ADDRESS_BYTES_MAX, ROLE_BYTES_MAX, ROLES_PER_WORKER_MAX};
 
-/// The addresses of a worker, each a `HOST:PORT` with a role of its own: 1 to [`ROLES_PER_WORKER_MAX`] of them.
+/// The addresses of a worker, each a `HOST:PORT` with a role of its own: 1 to `ROLES_PER_WORKER_MAX` of them.
 ///
-/// A role is a free name, such as `control` or `data`: 1 to [`ROLE_BYTES_MAX`] bytes of `a`-`z`, `0`-`9`, `_` and `-`.
-/// An address has at most [`ADDRESS_BYTES_MAX`] bytes, none of them blank or a control character.
+/// A role is a free name, such as `control` or `data`: 1 to `ROLE_BYTES_MAX` bytes of `a`-`z`, `0`-`9`, `_` and `-`.
+/// An address has at most `ADDRESS_BYTES_MAX` bytes, none of them blank or a control character.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Addresses(BTreeMap<String, String>);
 

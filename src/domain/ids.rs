@@ -13,7 +13,7 @@ pub enum NameError {
         /// The kind of name: job, worker or journal.
         what: &'static str,
     },
-    /// The name is longer than [`NAME_BYTES_MAX`].
+    /// The name is longer than `NAME_BYTES_MAX`.
     #[error("{what} name has {bytes} bytes: at most {NAME_BYTES_MAX} are allowed")]
     TooLong {
         /// The kind of name: job, worker or journal.

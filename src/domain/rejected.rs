@@ -165,7 +165,7 @@ pub enum Rejected {
         "{what} of {bytes} bytes is too large: at most {bytes_max} are allowed; send it in parts"
     )]
     TooLarge {
-        /// The thing that is too large: one of [`what`].
+        /// The thing that is too large.
         what: &'static str,
         /// Its size.
         bytes: u64,
@@ -175,7 +175,7 @@ pub enum Rejected {
     /// There are as many as allowed already.
     #[error("too many {what}: there are {count_max} already, which is the limit")]
     TooMany {
-        /// The thing that there are too many of: one of [`what`].
+        /// The thing that there are too many of.
         what: &'static str,
         /// The bound.
         count_max: u64,
@@ -225,7 +225,7 @@ pub enum Rejected {
         /// The job.
         job: JobName,
         /// The workers without any checkpoint, or all workers if every one has some; only the first
-        /// [`LATE_WORKERS_NAMED_MAX`](super::limits::LATE_WORKERS_NAMED_MAX).
+        /// `LATE_WORKERS_NAMED_MAX`.
         late: Vec<WorkerName>,
     },
     /// The truncation would remove bytes that a checkpoint covers.

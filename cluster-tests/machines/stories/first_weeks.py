@@ -95,7 +95,9 @@ def second_version(n1: Machine, n2: Machine) -> None:
             assert deploy.stderr and "n2: has the application; sent 1 file" in deploy.stderr.read()
     assert (logs.returncode, deploy.returncode) == (0, 0)
     assert holder() is n2 and request("n1", "GET", "/VERSION") == "2"
-    assert "--publish=80=3000" in n2.sh(f"systemctl cat {UNIT}"), "the manual has dropped a part of the README's command"
+    assert "--publish=80=3000" in n2.sh(f"systemctl cat {UNIT}"), (
+        "the manual has dropped a part of the README's command"
+    )
     assert [it["expires"] for it in ask("worker bookmark shop/web --list")["bookmarks"]] == [True]
 
     say("a bad deploy")

@@ -17,7 +17,7 @@ const IN_FILE_MAX: u64 = 64;
 /// But no longer than any reader takes.
 const IN_FILE_BYTES_MAX: u64 = OP_RECORD_BYTES_MAX as u64 / 2;
 
-/// The bytes of `range`, which lies within `gap`. The gap has at least [`PADDING_BYTES_MIN`] bytes.
+/// The bytes of `range`, which lies within `gap`. The gap has at least `PADDING_BYTES_MIN` bytes.
 #[must_use]
 pub fn padding(gap: OffsetRange, range: OffsetRange) -> Bytes {
     let bytes = usize::try_from(range.to.since(range.from)).unwrap_or(usize::MAX);

@@ -8,7 +8,7 @@ pub(crate) const LEGACY_LISTEN_DEFAULT: &str = "127.0.0.1:9999";
 /// Where a node serves legacy workers.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum LegacyListen {
-    /// Not set: at [`LEGACY_LISTEN_DEFAULT`], unless another process listens there. Of several nodes on one machine only one can.
+    /// Not set: at `LEGACY_LISTEN_DEFAULT`, unless another process listens there. Of several nodes on one machine only one can.
     #[default]
     IfFree,
     /// At this address; if it is taken, the node does not start.

@@ -32,7 +32,7 @@ pub struct Append {
     pub token: FencingToken,
     /// Offset of the first byte.
     pub at: Offset,
-    /// The bytes, 1 to [`APPEND_BYTES_MAX`](crate::domain::limits::APPEND_BYTES_MAX).
+    /// The bytes, 1 to `APPEND_BYTES_MAX`.
     pub data: Bytes,
 }
 
