@@ -188,10 +188,15 @@ impl<'a> Follower<'a> {
         };
         let mut found = 0;
         if from < self.at {
-            let mut reader = self
+            let to = Some(self.at);
+            let read = self
                 .client
-                .read(self.journal, from, Some(self.at), Floor::Linearizable)
-                .await?;
+                .read(self.journal, from, to, Floor::Linearizable);
+            let mut reader = match read.await {
+                // The journal has been cut since `now`, and no longer reaches up to here.
+                Err(ClientError::BadRequest { .. }) => return Ok(false),
+                read => read?,
+            };
             let stat = reader.header().and_then(|header| header.stat.as_ref());
             if stat.is_some_and(|stat| stat.folded != now.folded) {
                 return Ok(true); // folded just now: there is nothing left to compare
