@@ -287,6 +287,7 @@ pub(in crate::rules) fn command() -> impl Strategy<Value = Command> {
             }),
         (vec(number().prop_map(WorkerId), 0..4), number()).prop_map(|(workers, at_unix_ms)| {
             Command::Expire(Expire {
+                for_compaction: true,
                 workers,
                 at_unix_ms,
             })

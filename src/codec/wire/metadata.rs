@@ -8,6 +8,8 @@ use crate::domain::Offset;
 pub(crate) const BEGINNING: &str = "dos-beginning";
 /// Up to here the appends of a stream lead to the removal of files, so a full cluster takes them.
 pub(crate) const MAKES_ROOM: &str = "dos-makes-room";
+/// Up to here the appends of a stream replace all of the worker's files, so the job's limit lets them pass.
+pub(crate) const REPLACES_FILES: &str = "dos-replaces-files";
 /// The client opens this stream anew at each later leader, so the leader may move to its host.
 pub(crate) const FOLLOWS_LEADER: &str = "dos-follows-leader";
 /// The client ends a backup because its image is corrupt, so the member scrubs its data.

@@ -20,6 +20,6 @@ mod writers;
 pub(super) use admission::Admission;
 pub(super) use batcher::AppendQueue;
 pub(super) use origins::{Origin, Origins};
-pub(super) use room::{Room, is_needed_to_fold, slowdown};
+pub(super) use room::{Room, bytes_awaiting, slowdown};
 pub(super) use stream::serve;
 pub(super) use writers::OpenWriters;

@@ -5,13 +5,19 @@ use tokio::sync::watch;
 use crate::{
     domain::{JobName, JournalRef, Offset, journal},
     env::time::Duration,
-    node::{job_space::Budgets, status::NodeError},
+    node::{
+        job_space::{Allowance, Budgets, Exemption},
+        status::NodeError,
+    },
     raft::{Disks, NoNewData},
     rules::State,
 };
 
 /// Most bytes that a stream may append to a full cluster on its way to a removal: the longest backlog of `run`, and a little more.
 const MAKES_ROOM_BYTES_MAX: u64 = 260 << 20;
+
+/// A full cluster takes no checkpoint for the sake of less space.
+const AWAITING_BYTES_MIN: u64 = 1 << 20;
 
 /// How fast a worker of `run` may append when it begins to outrun its folds.
 const SLOWED_BYTES_PER_SECOND: u64 = 20 << 20;
@@ -24,24 +30,30 @@ const SLOWED_BYTES_MIN: usize = 32 << 10;
 /// Follows what the leader decides for one stream. A full cluster still takes what makes room in the end.
 pub(in crate::node) struct Room {
     decided: watch::Receiver<Option<NoNewData>>,
-    /// Whether the stream is needed to fold a journal.
-    folds: Box<dyn Fn() -> bool + Send>,
+    /// The [space](bytes_awaiting) that waits for the stream.
+    awaiting: Box<dyn Fn() -> u64 + Send>,
     /// The [`slowdown`] of its journal.
     slowdown: Box<dyn Fn() -> Option<u64> + Send>,
     /// Appends that begin before this lead to the removal of files.
     makes_room_until: Offset,
+    /// Appends that begin before this replace all of the worker's files.
+    pub(in crate::node) replaces_files_until: Offset,
     /// The job that pays for the appends.
     job: Option<(Budgets, JobName)>,
 }
 
-/// Whether a journal is a worker's own copy for a fold, or waits for a checkpoint that covers a new beginning.
-pub(in crate::node) fn is_needed_to_fold(state: &State, name: &JournalRef) -> bool {
+/// How much space may be freed once a journal's appends have been taken: because it is a worker's own copy for a fold, or because
+/// the job waits for the worker's next checkpoint.
+pub(in crate::node) fn bytes_awaiting(state: &State, name: &JournalRef) -> u64 {
     let copy = journal::fold_copy(&name.journal).map(|copy| name.owner.journal(copy));
-    let journal = state.journal(name).ok().filter(|it| !state.is_volume(it));
-    let history = journal.and_then(|journal| state.history(journal.id));
-    journal::is_fold_copy(name.journal.as_str().as_bytes())
+    if journal::is_fold_copy(name.journal.as_str().as_bytes())
         || copy.is_some_and(|copy| state.journal(&copy).is_ok())
-        || history.is_some_and(|history| history.pending.is_some())
+    {
+        return u64::MAX;
+    }
+    state
+        .worker(&name.owner)
+        .map_or(0, |it| state.bytes_awaiting(it))
 }
 
 /// Set if the journal of a worker of `run` has become too long while it is folded: how often its speed is halved.
@@ -51,12 +63,13 @@ pub(in crate::node) fn slowdown(state: &State, name: &JournalRef) -> Option<u64>
 }
 
 impl Room {
-    pub(in crate::node) fn new(disks: &Disks, folds: impl Fn() -> bool + Send + 'static) -> Self {
+    pub(in crate::node) fn new(disks: &Disks, awaiting: impl Fn() -> u64 + Send + 'static) -> Self {
         Self {
             decided: disks.watch(),
-            folds: Box::new(folds),
+            awaiting: Box::new(awaiting),
             slowdown: Box::new(|| None),
             makes_room_until: Offset::ZERO,
+            replaces_files_until: Offset::ZERO,
             job: None,
         }
     }
@@ -70,9 +83,17 @@ impl Room {
     /// # Errors
     /// `NoRoom` while the job is stopped. As in a full cluster, what makes room is still taken.
     pub(in crate::node) fn charge(&self, at: Offset, bytes: usize) -> Result<(), NodeError> {
-        let is_exempt = || at < self.makes_room_until || (self.folds)();
+        let exemption = || {
+            if at < self.makes_room_until {
+                Exemption::Frees(u64::MAX)
+            } else if at < self.replaces_files_until {
+                Exemption::ReplacesFiles
+            } else {
+                Exemption::Frees((self.awaiting)())
+            }
+        };
         match &self.job {
-            Some((budgets, job)) => budgets.take(job, bytes as u64, is_exempt),
+            Some((budgets, job)) => budgets.take(job, bytes as u64, exemption),
             None => Ok(()),
         }
     }
@@ -93,7 +114,13 @@ impl Room {
         ))
     }
 
-    /// Takes the word of a worker of `run`, whose journal ends at `tail`, that it makes room up to an offset.
+    /// What an append of so many bytes is counted against. Commits never wait for it.
+    pub(super) fn allowance(&self, bytes: usize) -> Option<Allowance> {
+        let (budgets, _) = self.job.as_ref().filter(|_| bytes >= SLOWED_BYTES_MIN)?;
+        Some(budgets.allowance.clone())
+    }
+
+    /// Takes the word of a worker, whose journal ends at `tail`, that it makes room up to an offset.
     pub(in crate::node) fn makes_room(&mut self, tail: Offset, until: Offset) {
         self.makes_room_until = until.min(Offset(tail.0.saturating_add(MAKES_ROOM_BYTES_MAX)));
     }
@@ -103,9 +130,11 @@ impl Room {
     pub(in crate::node) fn check(&mut self, next: Offset) -> Result<(), NodeError> {
         match &*self.decided.borrow_and_update() {
             Some(_) if next < self.makes_room_until => Ok(()),
-            Some(decided) if decided.no_folding || !(self.folds)() => Err(NodeError::NoRoom {
-                why: decided.why.clone(),
-            }),
+            Some(decided) if decided.no_folding || (self.awaiting)() < AWAITING_BYTES_MIN => {
+                Err(NodeError::NoRoom {
+                    why: decided.why.clone(),
+                })
+            }
             _ => Ok(()),
         }
     }
@@ -135,7 +164,7 @@ mod tests {
     #[tokio::test]
     async fn journals_are_folded_as_long_as_there_is_any_room() {
         let (disks, at) = (Disks::default(), Offset::ZERO);
-        let (mut data, mut fold) = (Room::new(&disks, || false), Room::new(&disks, || true));
+        let (mut data, mut fold) = (Room::new(&disks, || 0), Room::new(&disks, || u64::MAX));
         data.check(at).unwrap();
         full(&disks, false);
         assert_eq!(data.check(at).unwrap_err().to_string(), "n1 is full");
@@ -153,7 +182,7 @@ mod tests {
 
     #[test]
     fn a_writer_that_outruns_its_fold_is_slowed_but_for_its_commits() {
-        let mut room = Room::new(&Disks::default(), || false);
+        let mut room = Room::new(&Disks::default(), || 0);
         assert_eq!(room.delay(1 << 20), None);
         for (halvings, millis) in [(0, 50), (1, 100), (3, 400), (90, 400)] {
             room.slow_down_by(move || Some(halvings));
@@ -168,7 +197,7 @@ mod tests {
     fn what_leads_to_a_removal_is_taken_up_to_a_bound() {
         let disks = Disks::default();
         full(&disks, true);
-        let mut room = Room::new(&disks, || false);
+        let mut room = Room::new(&disks, || 0);
         room.makes_room(Offset(10), Offset(20));
         room.check(Offset(19)).unwrap();
         room.check(Offset(20)).unwrap_err();

@@ -216,9 +216,13 @@ impl StreamSession {
             data: own(data),
         };
         let (admission, delay) = (self.admission.clone(), room.delay(append.data.len()));
+        let allowance = room.allowance(append.data.len());
         Ok(async move {
             if let Some(delay) = delay {
                 time::sleep(delay).await;
+            }
+            if let Some(allowance) = allowance {
+                allowance.spend(append.data.len() as u64).await;
             }
             let permit = admission.admit(append.data.len()).await;
             (append, permit)
@@ -334,7 +338,7 @@ mod tests {
     }
 
     fn room() -> Room {
-        Room::new(&crate::raft::Disks::default(), || false)
+        Room::new(&crate::raft::Disks::default(), || 0)
     }
 
     /// The error that ends the stream when its next message is damaged.

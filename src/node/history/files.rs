@@ -307,6 +307,8 @@ impl FilesRead {
     /// Unlike the leader's walks, this one replicates no index, and does not yield to commits.
     async fn walk(&mut self, view: Journal, to: u64) -> Result<Box<Walk>, End> {
         let mut walk = self.keeper.begin_walk(&view, Vec::new());
+        // The leader keeps only volumes indexed.
+        let is_bounded = self.request.all || !self.keeper.view().read().is_volume(&view);
         while let Some(range) = self.wanted(&view, &mut walk, Offset(to))? {
             let pushed;
             (walk, pushed) = self
@@ -316,7 +318,7 @@ impl FilesRead {
                 })
                 .await;
             pushed?;
-            if self.request.all && walk.memory_bytes() > INDEX_BYTES_MAX {
+            if is_bounded && walk.memory_bytes() > INDEX_BYTES_MAX {
                 return Err(End::Refused(
                     "too much of the journal has not been indexed yet",
                 ));
@@ -369,9 +371,11 @@ fn views(
     let history = state
         .history(journal.id)
         .filter(|_| state.is_volume(journal));
-    let is_plain =
-        request.since.is_none() && request.records_of.is_empty() && !request.checks_rewind;
-    if history.is_none() && !(request.all && is_plain && journal.kind == JournalKind::Ops) {
+    let is_plain = (request.all || !request.ranges.is_empty())
+        && request.since.or(request.ranges_since).is_none()
+        && request.records_of.is_empty()
+        && !request.checks_rewind;
+    if history.is_none() && !(is_plain && journal.kind == JournalKind::Ops) {
         return Err(refusal(
             name,
             "the journal's worker does not use `dos-cluster run`",

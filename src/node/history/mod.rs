@@ -11,6 +11,7 @@
 //! | `rewind.rs` | refuses a rewind after which the program could not run, and waits for the holder |
 //! | `dates.rs` | notes which changes were dated while the clocks disagreed |
 //! | `trim.rs` | drops old history for its age, for its bytes, for its job's limit, or because disks are short of space |
+//! | `old_checkpoints.rs` | drops the old checkpoints that keep a fold waiting, when space is short |
 //! | `readers.rs` | which bases are being read at this member |
 //! | `source.rs` | reads a journal from this member's store |
 //! | `files.rs` | sends parts of the files to hosts that repair their copies, and all files to workers that resume |
@@ -26,6 +27,7 @@ pub(super) mod feed;
 pub(super) mod files;
 mod fold;
 mod measure;
+mod old_checkpoints;
 mod pieces;
 pub(super) mod readers;
 mod rewind;
@@ -87,6 +89,7 @@ pub(super) fn start(context: &Arc<NodeContext>, active: &Arc<ActiveNode>) {
     let (states_wait, waiting_states) = watch::channel(WaitingStates::new());
     task::spawn(measure::run(keeper.clone(), waiting_states));
     task::spawn(fold::run(keeper.clone()));
+    task::spawn(old_checkpoints::run(keeper.clone()));
     task::spawn(dates::run(keeper.clone()));
     task::spawn(trim::run(keeper, states_wait));
 }

@@ -20,8 +20,11 @@ use crate::{
     rules::{Command, HoldBackJob},
 };
 
-/// A decision takes about so many rounds to reach the writers, so their writes count in advance.
-const ROUNDS_AHEAD: usize = 4;
+/// The disks may not show the writes of so many rounds yet.
+const UNSEEN_ROUNDS: usize = 4;
+/// A round may take this part of the watched space, and a quarter of the spare space above that.
+const ALLOWED_PART: u64 = 16;
+const ALLOWED_BYTES_MIN: u64 = 1 << 20;
 const PROPOSE_WITHIN: Duration = Duration::from_secs(2);
 
 /// The free space of the disk that decides whether the cluster is full.
@@ -31,6 +34,14 @@ struct Margin {
     spare_bytes: u64,
     /// With less than this available, the jobs' growth is watched.
     watched_bytes: u64,
+}
+
+impl Margin {
+    /// What may be appended until the next round has decided.
+    fn allowed_bytes(self) -> u64 {
+        let unwatched_bytes = self.spare_bytes.saturating_sub(self.watched_bytes);
+        unwatched_bytes / 4 + (self.watched_bytes / ALLOWED_PART).max(ALLOWED_BYTES_MIN)
+    }
 }
 
 /// The least size of each job since space became short, without old history.
@@ -96,28 +107,29 @@ pub(super) async fn run(context: Arc<NodeContext>, active: Arc<ActiveNode>) {
     while context.stays_active(&active, ROUND_EVERY).await {
         let logged_bytes = group.wal().stats().synced_bytes;
         logged.push_front(logged_bytes);
-        logged.truncate(ROUNDS_AHEAD + 1);
-        let coming_bytes = logged_bytes.saturating_sub(*logged.back().unwrap_or(&0));
+        logged.truncate(UNSEEN_ROUNDS + 1);
+        let unseen_bytes = logged_bytes.saturating_sub(*logged.back().unwrap_or(&0));
 
         let is_possible = group.view().read().version() >= ClusterVersion::OLDEST_SERVED;
         let Some(space) = Space::of(&active).filter(|_| is_possible) else {
+            active.budgets.allowance.renew(None);
             growth = Growth::default();
             continue;
         };
         let margin = Margin {
-            spare_bytes: space.spare_bytes().saturating_sub(coming_bytes),
+            spare_bytes: space.spare_bytes().saturating_sub(unseen_bytes),
             watched_bytes: space.full_below_bytes(),
         };
         let held = group.view().read().job_limits().held_back.clone();
         if held.is_empty() && margin.spare_bytes >= margin.watched_bytes {
             growth = Growth::default();
-            continue;
+        } else {
+            let jobs = weigh(group.view(), |_| true).await;
+            for change in growth.judge(&jobs, &held, margin) {
+                propose(&active, change).await;
+            }
         }
-
-        let jobs = weigh(group.view(), |_| true).await;
-        for change in growth.judge(&jobs, &held, margin) {
-            propose(&active, change).await;
-        }
+        active.budgets.allowance.renew(Some(margin.allowed_bytes()));
     }
 }
 

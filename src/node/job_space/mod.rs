@@ -4,9 +4,12 @@
 //! enforces them on its own append streams: it weighs the jobs in every round, and adds what it
 //! admits in between.
 
+mod allowance;
 mod hold_back;
 
 use std::{collections::BTreeMap, sync::Arc};
+
+pub(super) use allowance::Allowance;
 
 use super::{
     context::{ActiveNode, NodeContext},
@@ -26,11 +29,24 @@ const ROUND_EVERY: Duration = Duration::from_millis(250);
 /// servers must take the writer's word for that, so without a bound it could ignore its limit.
 const EXEMPT_BYTES_MAX: u64 = 512 << 20;
 
+/// Why an append may pass the limit of its job.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Exemption {
+    /// It leads to a removal or a compaction that frees up to so many bytes.
+    Frees(u64),
+    /// It is a part of a new copy of all of a worker's files, which may be as large as the limit.
+    ReplacesFiles,
+}
+
 type Jobs = BTreeMap<JobName, JobSpace>;
 
 /// The jobs that have a limit or are held back, as this server knows them. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Budgets(Arc<Mutex<BTreeMap<JobName, Budget>>>);
+pub(super) struct Budgets {
+    jobs: Arc<Mutex<BTreeMap<JobName, Budget>>>,
+    /// For all jobs together.
+    pub(super) allowance: Allowance,
+}
 
 #[derive(Debug, Clone, Copy)]
 struct Budget {
@@ -50,24 +66,30 @@ impl Budget {
         }
     }
 
-    fn takes_exempt_appends(&self) -> bool {
+    fn takes(&self, exemption: Exemption) -> bool {
+        let allowed_bytes = match exemption {
+            Exemption::Frees(0) => return false,
+            Exemption::Frees(bytes) => bytes.min(EXEMPT_BYTES_MAX),
+            Exemption::ReplacesFiles if self.space.is_held_back => return false,
+            Exemption::ReplacesFiles => EXEMPT_BYTES_MAX.max(self.space.max_bytes.unwrap_or(0)),
+        };
         let from = self.stopped_at_bytes.or(self.space.max_bytes);
-        from.is_none_or(|from| self.space.bytes.saturating_sub(from) < EXEMPT_BYTES_MAX)
+        from.is_none_or(|from| self.space.bytes.saturating_sub(from) < allowed_bytes)
     }
 }
 
 impl Budgets {
     /// Weighs a job that no round has seen yet, so that a new limit applies to the next stream.
     pub(super) fn include(&self, state: &State, job: &JobName) {
-        if !self.0.lock().contains_key(job)
+        if !self.jobs.lock().contains_key(job)
             && let Some(space) = state.limited_job_space(job)
         {
-            let mut all = self.0.lock();
+            let mut all = self.jobs.lock();
             all.entry(job.clone()).or_insert(Budget::new(space, None));
         }
     }
 
-    /// Counts an append of so many bytes. `is_exempt` says whether it makes room in the end.
+    /// Counts an append of so many bytes.
     ///
     /// # Errors
     /// `NoRoom` while the job takes no such append.
@@ -75,38 +97,50 @@ impl Budgets {
         &self,
         job: &JobName,
         bytes: u64,
-        is_exempt: impl FnOnce() -> bool,
+        exemption: impl FnOnce() -> Exemption,
     ) -> Result<(), NodeError> {
-        // The lock is not held meanwhile, because `is_exempt` reads the state.
-        let Some(budget) = self.0.lock().get(job).copied() else {
+        // The lock is not held meanwhile, because `exemption` reads the state.
+        let Some(budget) = self.jobs.lock().get(job).copied() else {
             return Ok(());
         };
         if let Some(why) = budget.space.refusal(job)
-            && !(budget.takes_exempt_appends() && is_exempt())
+            && !budget.takes(exemption())
         {
             return Err(NodeError::NoRoom { why: why.into() });
         }
 
-        if let Some(budget) = self.0.lock().get_mut(job) {
+        if let Some(budget) = self.jobs.lock().get_mut(job) {
             budget.space.bytes += bytes;
         }
         Ok(())
     }
 
     pub(super) fn is_tight(&self, job: &JobName) -> bool {
-        self.0.lock().get(job).is_some_and(|it| it.space.is_tight())
+        self.jobs
+            .lock()
+            .get(job)
+            .is_some_and(|it| it.space.is_tight())
     }
 
     /// The jobs that may have to lose old history. Even records that only a bookmark needs can go,
     /// because a whole state takes their place.
     pub(super) fn with_excess(&self) -> Vec<JobName> {
-        let all = self.0.lock();
+        let all = self.jobs.lock();
         let found = all.iter().filter(|(_, it)| it.space.excess_bytes() > 0);
         found.map(|(job, _)| job.clone()).collect()
     }
 
+    /// Those, and the jobs that are held back.
+    pub(super) fn that_must_shrink(&self) -> Vec<JobName> {
+        let all = self.jobs.lock();
+        let found = all
+            .iter()
+            .filter(|(_, it)| it.space.excess_bytes() > 0 || it.space.is_held_back);
+        found.map(|(job, _)| job.clone()).collect()
+    }
+
     fn replace(&self, jobs: Jobs) {
-        let mut all = self.0.lock();
+        let mut all = self.jobs.lock();
         let budgets = jobs.into_iter().map(|(job, space)| {
             let budget = Budget::new(space, all.get(&job));
             (job, budget)
@@ -169,8 +203,8 @@ mod tests {
     }
 
     /// How many appends of 1 MiB are taken before the next round.
-    fn taken(budgets: &Budgets, job: &JobName, is_exempt: bool) -> usize {
-        let takes = |_: &u32| budgets.take(job, MIB, || is_exempt).is_ok();
+    fn taken(budgets: &Budgets, job: &JobName, exemption: Exemption) -> usize {
+        let takes = |_: &u32| budgets.take(job, MIB, || exemption).is_ok();
         (0..1000).take_while(takes).count()
     }
 
@@ -178,19 +212,39 @@ mod tests {
     fn a_fast_writer_is_stopped_at_the_limit_between_two_rounds() {
         let budgets = Budgets::default();
         let job = weighed(&budgets, 90);
-        assert_eq!(taken(&budgets, &job, false), 10);
-        assert_eq!(taken(&budgets, &"other".parse().unwrap(), false), 1000);
+        assert_eq!(taken(&budgets, &job, Exemption::Frees(0)), 10);
+        assert_eq!(
+            taken(&budgets, &"other".parse().unwrap(), Exemption::Frees(0)),
+            1000
+        );
         weighed(&budgets, 95);
-        assert_eq!(taken(&budgets, &job, false), 5);
+        assert_eq!(taken(&budgets, &job, Exemption::Frees(0)), 5);
     }
 
     #[test]
     fn a_job_far_above_its_limit_can_make_room_but_cannot_grow_for_ever_on_that_promise() {
         let budgets = Budgets::default();
         let job = weighed(&budgets, 5000);
-        assert_eq!(taken(&budgets, &job, false), 0);
-        assert_eq!(taken(&budgets, &job, true), 512);
+        assert_eq!(taken(&budgets, &job, Exemption::Frees(0)), 0);
+        assert_eq!(taken(&budgets, &job, Exemption::Frees(u64::MAX)), 512);
+        weighed(&budgets, 5000);
+        assert_eq!(taken(&budgets, &job, Exemption::Frees(3 * MIB)), 3);
         weighed(&budgets, 5512);
-        assert_eq!(taken(&budgets, &job, true), 0);
+        assert_eq!(taken(&budgets, &job, Exemption::Frees(u64::MAX)), 0);
+    }
+
+    #[test]
+    fn a_new_copy_of_the_files_may_be_as_large_as_the_limit() {
+        let (budgets, job) = (Budgets::default(), "shop".parse::<JobName>().unwrap());
+        for (is_held_back, expected) in [(false, 800), (true, 0)] {
+            let space = JobSpace {
+                bytes: 800 * MIB,
+                old_bytes: 0,
+                max_bytes: Some(800 * MIB),
+                is_held_back,
+            };
+            budgets.replace([(job.clone(), space)].into());
+            assert_eq!(taken(&budgets, &job, Exemption::ReplacesFiles), expected);
+        }
     }
 }

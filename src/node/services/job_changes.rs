@@ -163,6 +163,9 @@ pub(super) fn details(state: &State, job: &JobName) -> Result<pb::JobDetailsResp
         rewind_undo: recovery.rewind.as_ref().map(|it| it.undo.clone()),
         needed_retired_workers: needed.map(|it| it.name.worker.to_string()).collect(),
         workers: names(state, &state.members_of(job)),
+        is_near_limit: state
+            .limited_job_space(job)
+            .is_some_and(|it| it.is_near_limit()),
         setbacks: recovery.setbacks.iter().cloned().map(Into::into).collect(),
     })
 }

@@ -64,8 +64,11 @@ impl pb::journals_server::Journals for Journals {
         request: Request<Streaming<pb::AppendRequest>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
         let until = Instant::now() + self.context.config.request_timeout;
-        let makes_room = metadata::get(request.metadata(), metadata::MAKES_ROOM);
-        let makes_room = makes_room.map_err(NodeError::from)?;
+        let offset = |key| metadata::get(request.metadata(), key).map_err(NodeError::from);
+        let makes_room = (
+            offset(metadata::MAKES_ROOM)?,
+            offset(metadata::REPLACES_FILES)?,
+        );
         let peer = request.extensions().get::<Arc<Peer>>();
         let peer = peer.filter(|_| request.metadata().contains_key(metadata::FOLLOWS_LEADER));
         let host = peer.and_then(|it| Some(it.address?.ip()));
@@ -332,7 +335,7 @@ fn asking<T>(
 fn check_room(
     active: &ActiveNode,
     name: JournalRef,
-    makes_room_until: Option<Offset>,
+    (makes_room_until, replaces_files_until): (Option<Offset>, Option<Offset>),
 ) -> Result<append::Room, NodeError> {
     let group = active.router.group();
     let (tail, is_of_run) = {
@@ -346,14 +349,15 @@ fn check_room(
     };
     let mut room = append::Room::new(
         group.peers().disks(),
-        asking(group, &name, append::is_needed_to_fold),
+        asking(group, &name, append::bytes_awaiting),
     );
     if is_of_run {
         room.slow_down_by(asking(group, &name, append::slowdown));
     }
-    if let Some(until) = makes_room_until.filter(|_| is_of_run) {
+    if let Some(until) = makes_room_until {
         room.makes_room(tail, until);
     }
+    room.replaces_files_until = replaces_files_until.unwrap_or_default();
     room.charge_to(active.budgets.clone(), name.owner.job);
     room.check(tail)?;
     room.charge(tail, 0)?;

@@ -29,6 +29,7 @@ pub(super) fn start(context: Arc<NodeContext>, active: Arc<ActiveNode>) {
                 let expire = Command::Expire(Expire {
                     workers: workers.to_vec(),
                     at_unix_ms: now,
+                    for_compaction: false,
                 });
                 let until = Instant::now() + EXPIRE_WITHIN;
                 if let Err(error) = active.router.propose(expire, until).await {

@@ -2,7 +2,7 @@
 
 use super::Outcome;
 use crate::{
-    domain::WorkerId,
+    domain::{ClusterVersion, WorkerId},
     pb,
     rules::{State, StoreChange, Worker},
 };
@@ -15,6 +15,8 @@ pub struct Expire {
     pub workers: Vec<WorkerId>,
     /// A time that has come by the members' clocks, in milliseconds since 1970.
     pub at_unix_ms: u64,
+    /// Also drops the old checkpoints that keep a compaction waiting, because space is short.
+    pub for_compaction: bool,
 }
 
 impl State {
@@ -41,6 +43,10 @@ impl State {
                 self.drop_worker(*id, changes);
             } else {
                 self.expire_checkpoints(*id, expire.at_unix_ms, changes);
+                if expire.for_compaction && self.version() >= ClusterVersion::CONSENT {
+                    let yielding = self.yielding_checkpoints(&self.workers[id]);
+                    self.drop_checkpoints(*id, yielding, changes);
+                }
                 self.drop_passed_parts(*id, changes);
             }
         }
@@ -53,6 +59,7 @@ impl From<Expire> for pb::Expire {
         Self {
             workers: expire.workers.into_iter().map(|worker| worker.0).collect(),
             at_unix_ms: expire.at_unix_ms,
+            for_compaction: expire.for_compaction,
         }
     }
 }
@@ -62,6 +69,7 @@ impl From<pb::Expire> for Expire {
         Self {
             workers: expire.workers.into_iter().map(WorkerId).collect(),
             at_unix_ms: expire.at_unix_ms,
+            for_compaction: expire.for_compaction,
         }
     }
 }
@@ -72,6 +80,7 @@ mod tests {
 
     fn expire(at_unix_ms: u64) -> Command {
         Command::Expire(Expire {
+            for_compaction: false,
             workers: vec![WorkerId(1), WorkerId(2), WorkerId(9)],
             at_unix_ms,
         })

@@ -144,6 +144,7 @@ pub(super) fn commands() -> Vec<(&'static str, Command)> {
         (
             "expire",
             Command::Expire(Expire {
+                for_compaction: false,
                 workers: vec![WorkerId(1), WorkerId(2)],
                 at_unix_ms: 1_700_000_000_000,
             }),

@@ -84,6 +84,18 @@ impl State {
         self.compact_saved(id, replaced.own_from(), changes);
     }
 
+    /// Begins to compact the saved state with the most records. An archive may have them uncompacted.
+    pub(in crate::rules) fn compact_longest_saved(
+        &mut self,
+        id: JournalId,
+        changes: &mut Vec<StoreChange>,
+    ) {
+        let saved = self.history(id).into_iter().flat_map(|it| &it.saved);
+        if let Some(longest) = saved.max_by_key(|it| it.end.since(it.own_from())) {
+            self.compact_saved(id, longest.own_from(), changes);
+        }
+    }
+
     /// Begins a base at the end of the saved state whose records begin at `own_from`.
     fn compact_saved(&mut self, id: JournalId, own_from: Offset, changes: &mut Vec<StoreChange>) {
         let mut saved = self.histories[&id].saved.iter();

@@ -144,13 +144,19 @@ impl Recovery {
 }
 
 impl State {
-    /// The first job after this name.
-    pub(crate) fn job_after(&self, last: Option<&JobName>) -> Option<&JobName> {
+    /// The first job after this name, even if it has only a limit.
+    pub(crate) fn job_after(&self, last: Option<&JobName>) -> Option<JobName> {
         use std::ops::Bound::{Excluded, Unbounded};
-        let mut later = self
-            .jobs
-            .range::<JobName, _>((last.map_or(Unbounded, Excluded), Unbounded));
-        later.next().map(|(name, _)| name)
+        let after = (last.map_or(Unbounded, Excluded), Unbounded);
+        let existing = self.jobs.range::<JobName, _>(after).next();
+        let limited = self.job_limits.max_bytes.keys();
+        let mut limited = limited.filter(|it| Some(it.as_str()) > last.map(JobName::as_str));
+        let limited = limited.find_map(|it| it.parse().ok());
+        existing
+            .map(|(name, _)| name.clone())
+            .into_iter()
+            .chain(limited)
+            .min()
     }
 
     /// A job's native, Wallaroo and mirrored workers.
@@ -306,6 +312,9 @@ impl State {
             if let Some(journal) = journals.get(&view.id) {
                 views.insert(view.view_id(), self.import_saved(journal.id, view, changes));
             }
+        }
+        for journal in journals.values() {
+            self.compact_longest_saved(journal.id, changes);
         }
         views.extend(
             journals

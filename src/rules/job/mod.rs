@@ -25,6 +25,7 @@ mod consent;
 mod discards;
 mod export;
 mod fenced;
+mod freeing;
 mod partial_rewinds;
 mod removal;
 mod rewind;

@@ -230,6 +230,10 @@ fn has_saved_states(export: &JobExport, journal: &Journal) -> bool {
 }
 
 impl Manifest {
+    pub(crate) fn has_workers(&self) -> bool {
+        !self.workers.is_empty()
+    }
+
     pub(crate) fn of(export: &JobExport, parts_of: impl Fn(&Journal) -> Vec<Part>) -> Self {
         let setting = |(retention, keep_bytes): (Retention, _)| Setting {
             retention: retention.into(),

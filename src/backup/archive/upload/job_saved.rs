@@ -1,8 +1,8 @@
 //! Chooses the form in which the archive keeps the saved states of a journal.
 //!
 //! The archive usually has a savepoint's checkpoint already, as an older base with records. The
-//! servers' compacted form replaces that one only if its upload is short, because the job's next
-//! manifest waits for it.
+//! servers' compacted form replaces that one only if its upload is short or saves much, because the
+//! job's next manifest waits for it.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::{
     rules::Journal,
 };
 
-/// The most that a manifest waits for in order to make a saved state smaller.
+/// The most that a manifest waits for in order to make a saved state a little smaller.
 const REPLACED_BYTES_MAX: u64 = 16 * PART_BYTES;
 
 impl Uploaded {
@@ -35,13 +35,15 @@ impl Uploaded {
             let view = views.iter().rfind(|it| it.own_from() <= end);
             let mut new = self.until(view.ok_or(Stop::Changed)?, end);
             let bytes = new.journal.stored_bytes();
+            let wasted_bytes_max = match bytes > REPLACED_BYTES_MAX {
+                true => bytes / 2,
+                false => PART_BYTES,
+            };
             let uploaded = before
                 .iter()
                 .filter(|old| old.checkpoints.contains(checkpoint))
                 .find_map(|old| self.complete_until(old, end))
-                .filter(|it| {
-                    bytes > REPLACED_BYTES_MAX || it.journal.stored_bytes() <= bytes + PART_BYTES
-                });
+                .filter(|it| it.journal.stored_bytes() <= bytes + wasted_bytes_max);
 
             if let Some(uploaded) = uploaded {
                 new = uploaded;

@@ -183,11 +183,12 @@ impl JobUploader {
             number: self.number,
             unix_ms: shared.volumes.now(),
         };
-        let (stamp, mut export, volumes) = shared.volumes.look(|state| {
+        let (stamp, mut export, volumes, exists) = shared.volumes.look(|state| {
             (
                 shared.job_stamp(state, &job),
                 state.export_job(&job),
                 shared.volume_ends(state, &job),
+                state.job_checkpoints(&job).is_ok(),
             )
         });
 
@@ -201,7 +202,10 @@ impl JobUploader {
         let mut manifest = Manifest::of(&export, |journal| self.parts.of_journal(journal));
         manifest.since_ms = name.unix_ms;
         manifest.every_ms = time::millis(shared.pace.upload);
-        manifest.is_removed = stamp.job.is_none();
+        // A limit can be set before its job exists, and stays after its removal.
+        let has_existed = |it: &Manifest| it.is_removed || it.has_workers();
+        manifest.is_removed = stamp.job.is_none()
+            || !exists && self.last.as_ref().is_some_and(|it| has_existed(&it.1));
         manifest.saw.clone_from(&self.saw);
         manifest.volumes = volumes;
         manifest.pending_from = self.parts.pending_from();

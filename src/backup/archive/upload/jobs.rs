@@ -107,10 +107,10 @@ impl Shared {
     }
 
     pub(super) fn job_stamp(&self, state: &State, job: &JobName) -> JobStamp {
-        if state.job_checkpoints(job).is_err() {
+        let mut settings = state.export_settings(job);
+        if state.job_checkpoints(job).is_err() && settings.max_bytes.is_none() {
             return JobStamp::default();
         }
-        let mut settings = state.export_settings(job);
         let left_out = settings
             .recovery
             .archives_run_only
@@ -170,10 +170,7 @@ impl JobUploads {
     pub(super) async fn stamp_all(&mut self, shared: &Shared) {
         self.stamps.clear();
         let mut last = None::<JobName>;
-        while let Some(job) = shared
-            .volumes
-            .look(|state| state.job_after(last.as_ref()).cloned())
-        {
+        while let Some(job) = shared.volumes.look(|state| state.job_after(last.as_ref())) {
             let stamp = shared.volumes.look(|state| shared.job_stamp(state, &job));
             self.stamps.insert(shared.archive.id_of(&job), stamp);
             last = Some(job);

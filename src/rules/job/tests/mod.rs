@@ -97,6 +97,7 @@ impl Job {
     fn expire(&mut self) {
         let workers = self.bench.state.workers().map(|it| it.id).collect();
         self.accept(&Command::Expire(Expire {
+            for_compaction: false,
             workers,
             at_unix_ms: 1 << 50,
         }));

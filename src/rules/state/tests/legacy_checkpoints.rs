@@ -267,6 +267,7 @@ fn parts_of_a_rotated_log_go_once_no_kept_checkpoint_needs_them() {
     }
     assert_eq!(bench.line(), Some(checkpoint(4)));
     let expire = Command::Expire(Expire {
+        for_compaction: false,
         workers: vec![WorkerId(1)],
         at_unix_ms: 0,
     });

@@ -500,6 +500,7 @@ impl Step {
             }),
             Self::Reset(worker) => Command::ResetRetention(worker_ref(*worker).job),
             Self::Expire(workers) => Command::Expire(Expire {
+                for_compaction: false,
                 workers: workers.iter().copied().map(WorkerId).collect(),
                 at_unix_ms,
             }),

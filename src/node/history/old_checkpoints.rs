@@ -1,0 +1,41 @@
+//! Drops the old checkpoints that keep a compaction waiting, while a job or the disks are short of space.
+
+use super::{Keeper, ROUND_EVERY};
+use crate::{
+    domain::ClusterVersion,
+    rules::{Command, Expire},
+};
+
+pub(super) async fn run(keeper: Keeper) {
+    while keeper.rest(ROUND_EVERY).await {
+        let (is_short, budgets) = (keeper.is_short_of_space(), &keeper.active.budgets);
+        let jobs = budgets.that_must_shrink();
+        if !is_short && jobs.is_empty()
+            || !keeper.leads()
+            || keeper.view().read().version() < ClusterVersion::CONSENT
+        {
+            continue;
+        }
+
+        let found = keeper.find(|state, journal, history| {
+            history.pending.as_ref()?;
+            let worker = state.worker_by_id(journal.owner)?;
+            let yields = (is_short || jobs.contains(&worker.name.job))
+                && !state.yielding_checkpoints(worker).is_empty();
+            yields.then(|| (worker.id, worker.name.clone()))
+        });
+        for (id, worker) in found.await {
+            let expire = Expire {
+                workers: vec![id],
+                at_unix_ms: keeper.group().time_reached(),
+                for_compaction: true,
+            };
+            match keeper.propose(Command::Expire(expire)).await {
+                Ok(()) => {
+                    tracing::info!(%worker, "space is short: checkpoints before the recovery line were dropped for a compaction")
+                }
+                Err(error) => tracing::debug!(%worker, %error, "old checkpoints stay for now"),
+            }
+        }
+    }
+}
