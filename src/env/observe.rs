@@ -5,8 +5,12 @@ use std::{
     ffi::OsStr,
     fs::{File, Metadata},
     io,
-    os::unix::fs::{FileExt, MetadataExt},
-    path::Path,
+    os::unix::{
+        ffi::OsStrExt,
+        fs::{FileExt, MetadataExt},
+    },
+    path::{Path, PathBuf},
+    time::Duration,
 };
 
 use rustix::{
@@ -22,13 +26,16 @@ use super::sys::{has_no_writer, use_own_descriptors};
 /// does not, and overlayfs hides the mappings of a file that was closed.
 const TRUSTED_FILE_SYSTEMS: [FsWord; 3] = [EXT4, XFS, BTRFS];
 
+/// A shorter file is read a second time faster than it is made steady.
+const STEADIED_BYTES_MIN: u64 = 16 << 20;
+
 /// The part of a file's metadata that a change of its content usually changes too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Stamp {
     pub(crate) inode: (u64, u64),
     pub(crate) length: u64,
     pub(crate) mtime: (i64, i64),
-    ctime: (i64, i64),
+    pub(crate) ctime: (i64, i64),
 }
 
 impl Stamp {
@@ -49,29 +56,40 @@ pub(crate) struct Observed {
     pub(crate) stamp: Stamp,
     /// Whether any later change of the content is certain to change the stamp.
     pub(crate) is_settled: bool,
+    /// Whether that holds for every write that begins later. One that is under way may go unnoticed.
+    pub(crate) is_steady: bool,
     is_sparse: bool,
 }
 
 impl Observed {
-    /// Follows no link, and does not wait for the writer of a pipe.
-    pub(crate) fn open(path: &Path) -> io::Result<Self> {
+    /// Follows no link, and does not wait for the writer of a pipe. With `steadies`, a large file
+    /// is made steady if that is possible, so that it need not be read twice.
+    pub(crate) fn open(path: &Path, steadies: bool) -> io::Result<Self> {
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let file = File::from(rustix::fs::open(path, flags, Mode::empty())?);
+        let is_trusted = TRUSTED_FILE_SYSTEMS.contains(&rustix::fs::fstatfs(&file)?.f_type);
+        let before = Stamp::of(&file.metadata()?);
+        let steadies = steadies && is_trusted && before.length >= STEADIED_BYTES_MIN;
+        if steadies {
+            await_tick_after(before.ctime);
+        }
 
         // IMPORTANT: the order matters. A writer that comes after the test for writers gets a ctime
-        // of at least `now`. A writer that has a mapping already may change no timestamp at all.
-        let now = clock_gettime(ClockId::RealtimeCoarse);
-        let is_quiet = TRUSTED_FILE_SYSTEMS.contains(&rustix::fs::fstatfs(&file)?.f_type)
-            && has_no_writer(&file);
+        // of at least `now`. A writer that has a mapping already may change no timestamp at all,
+        // until a sync has made the mapped pages read-only again.
+        let now = coarse_now();
+        let is_quiet = is_trusted && has_no_writer(&file);
+        let is_watched = is_quiet || steadies && file.sync_data().is_ok();
         let found = file.metadata()?;
 
         // With small inodes, ext4 stores only whole seconds.
         let stamp = Stamp::of(&found);
-        let is_old = stamp.ctime.1 != 0 && stamp.ctime < (now.tv_sec, now.tv_nsec);
+        let is_old = stamp.ctime.1 != 0 && stamp.ctime < now;
         Ok(Self {
             file,
             stamp,
             is_settled: is_quiet && is_old,
+            is_steady: is_watched && is_old,
             is_sparse: found.blocks().saturating_mul(512) < found.len(),
         })
     }
@@ -90,10 +108,22 @@ impl Observed {
     pub(crate) fn read_exact_at(&self, buffer: &mut [u8], at: u64) -> io::Result<()> {
         self.file.read_exact_at(buffer, at)
     }
+}
 
-    /// Whether the stamp is still the one that the file had when it was opened.
-    pub(crate) fn has_same_stamp(&self) -> io::Result<bool> {
-        Ok(Stamp::of(&self.file.metadata()?) == self.stamp)
+/// The clock of the files' timestamps.
+pub(crate) fn coarse_now() -> (i64, i64) {
+    let now = clock_gettime(ClockId::RealtimeCoarse);
+    (now.tv_sec, now.tv_nsec)
+}
+
+/// Waits until that clock has passed a time. A tick takes at most 10 ms.
+pub(crate) fn await_tick_after(time: (i64, i64)) {
+    for _ in (0..20).take_while(|_| coarse_now() <= time) {
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "nothing tells when that clock ticks"
+        )]
+        std::thread::sleep(Duration::from_micros(500));
     }
 }
 
@@ -166,6 +196,74 @@ fn may_hold_locks() -> bool {
         .flatten()
         .flat_map(|it| std::fs::read_to_string(it.path()));
     described.any(|it| it.contains(" POSIX "))
+}
+
+/// A file that a process can write.
+#[derive(Debug, Clone)]
+pub(crate) struct Writable {
+    pub(crate) path: PathBuf,
+    pub(crate) inode: u64,
+    pub(crate) is_mapped: bool,
+    pub(crate) is_deleted: bool,
+}
+
+impl Writable {
+    fn new(shown: &OsStr, inode: u64, is_mapped: bool) -> Self {
+        let named = shown.as_bytes().strip_suffix(b" (deleted)");
+        Self {
+            path: named.map_or(shown, OsStr::from_bytes).into(),
+            inode,
+            is_mapped,
+            is_deleted: named.is_some(),
+        }
+    }
+}
+
+/// The files that this process or its descendants have open for writing, or mapped for it.
+pub(crate) fn open_for_writing() -> Vec<Writable> {
+    let (mut found, mut left) = (Vec::new(), vec![PathBuf::from("/proc/self")]);
+    while let Some(process) = left.pop() {
+        found.extend(written_by(&process));
+        let threads = std::fs::read_dir(process.join("task"))
+            .into_iter()
+            .flatten();
+        for thread in threads.flatten() {
+            let children = std::fs::read_to_string(thread.path().join("children"));
+            let children = children.unwrap_or_default();
+            left.extend(
+                children
+                    .split_whitespace()
+                    .map(|it| Path::new("/proc").join(it)),
+            );
+        }
+    }
+    found
+}
+
+fn written_by(process: &Path) -> Vec<Writable> {
+    let descriptors = std::fs::read_dir(process.join("fd")).into_iter().flatten();
+    let mut found = Vec::from_iter(descriptors.flatten().filter_map(|link| {
+        // The mode of such a link shows how the file was opened.
+        link.metadata().ok().filter(|it| it.mode() & 0o200 != 0)?;
+        let shown = std::fs::read_link(link.path()).ok()?;
+        let inode = std::fs::metadata(link.path()).ok()?.ino();
+        Some(Writable::new(shown.as_os_str(), inode, false))
+    }));
+
+    let maps = std::fs::read(process.join("maps")).unwrap_or_default();
+    found.extend(maps.split(|it| *it == b'\n').filter_map(|line| {
+        let fields = Vec::from_iter(line.splitn(6, |it| *it == b' '));
+        let [_, [_, b'w', _, b's'], _, _, inode, shown] = fields[..] else {
+            return None;
+        };
+        let inode = str::from_utf8(inode).ok()?.parse().ok()?;
+        Some(Writable::new(
+            OsStr::from_bytes(shown.trim_ascii_start()),
+            inode,
+            true,
+        ))
+    }));
+    found
 }
 
 /// Reads a whole file, and [keeps](keeping_locks) this process's locks on it.

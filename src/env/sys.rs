@@ -70,15 +70,24 @@ pub(crate) fn stop_thread(process: i32, thread: i32) -> io::Result<()> {
 /// Whether no process has a file open for writing, or mapped for it. False if that is unknown, for
 /// example because the file is another user's.
 pub(super) fn has_no_writer(file: &std::fs::File) -> bool {
+    gets_lease(file, libc::F_RDLCK)
+}
+
+/// Whether a file has no other descriptor or mapping in any process. False if that is unknown.
+pub(crate) fn has_no_other_user(file: &std::fs::File) -> bool {
+    gets_lease(file, libc::F_WRLCK)
+}
+
+/// Takes a lease, and gives it back at once.
+fn gets_lease(file: &std::fs::File, kind: i32) -> bool {
     const F_SETSIG: i32 = 10;
 
     // SAFETY: these commands take only numbers, and the descriptor is open.
     let set = |command, value: i32| unsafe { libc::fcntl(file.as_raw_fd(), command, value) } == 0;
 
-    // The kernel grants a read lease only in that case. A writer that comes during the lease causes
-    // a signal: SIGIO would end the process, whereas SIGURG is ignored.
+    // An open during the lease causes a signal: SIGIO would end the process, whereas SIGURG is ignored.
     set(F_SETSIG, libc::SIGURG)
-        && set(libc::F_SETLEASE, libc::F_RDLCK)
+        && set(libc::F_SETLEASE, kind)
         && set(libc::F_SETLEASE, libc::F_UNLCK)
 }
 

@@ -1,10 +1,11 @@
 """W1 and W4 through the package and through the Rust client, in turns on the same servers.
 
-Then the time that the scan adds to a checkpoint.
+Then the time that the scan adds to a checkpoint, and that of a resume.
 """
 
 import json
 import os
+import shutil
 import sqlite3
 import statistics
 import time
@@ -64,6 +65,15 @@ def measure_scans(top: Path) -> None:
             db.commit()
             times.append(checkpoint_ms(scanning))
     print(f"one row of an open database of 200 MiB: {statistics.median(times):.0f} ms")
+
+    scanning.close()
+    for directory in ("intact", "missing"):
+        began = time.monotonic()
+        cluster.job("scanning", ["w"]).resume("w", top / "scanning").close()
+        print(
+            f"a resume when the directory is {directory}: {time.monotonic() - began:.2f} s"
+        )
+        shutil.rmtree(top / "scanning")
 
 
 with Servers() as servers, ThreadPoolExecutor() as pool:

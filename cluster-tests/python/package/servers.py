@@ -19,13 +19,15 @@ PORTS = {f"n{n}": Ports(7400 + 10 * n) for n in (1, 2, 3)}
 class Servers(ExitStack):
     """Sets the environment variables by which clients find and use them."""
 
-    def form(self) -> None:
+    def form(self, flags: str = "") -> None:
+        self.flags = flags
         self.top = Path(self.enter_context(TemporaryDirectory()))
         os.environ["DOS_CLUSTER_ENDPOINTS"] = ",".join(
             it.endpoint for it in PORTS.values()
         )
         os.environ["DOS_CLUSTER_IDENTITY"] = f"{self.top}/certs/admin.pem"
         self.dos("certs create n1 n2 n3")
+        (self.top / "archive").mkdir()
         self.nodes = {name: self.serve(name) for name in PORTS}
 
         # `init` refuses a server that does not listen yet.
@@ -34,7 +36,9 @@ class Servers(ExitStack):
         self.dos("init --timeout 60s")
 
     def serve(self, name: str) -> "subprocess.Popen[str]":
-        line = f"{PORTS[name].serve(name)} --certs certs/{name} --log error"
+        line = (
+            f"{PORTS[name].serve(name)} --certs certs/{name} --log error {self.flags}"
+        )
         return self.start(PROGRAM, *line.split())
 
     def start(self, *words: str) -> "subprocess.Popen[str]":
@@ -75,12 +79,13 @@ class WithServers(unittest.TestCase):
     """Tests that share their servers. Each has a directory, and a job with the one worker `w`."""
 
     servers: Servers
+    flags = ""
 
     @classmethod
     def setUpClass(cls) -> None:
         cls.servers = Servers()
         cls.addClassCleanup(cls.servers.close)
-        cls.servers.form()
+        cls.servers.form(cls.flags)
 
     def setUp(self) -> None:
         self.name = self.id().rpartition(".test_")[2]

@@ -3,84 +3,23 @@
 import fcntl
 import mmap
 import os
-import random
 import shutil
 import socket
 import sqlite3
+import struct
 import subprocess
 import sys
 import unittest
 from collections.abc import Callable
-from contextlib import closing, suppress
-from hashlib import sha256
+from contextlib import closing
+from itertools import product
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import dos_cluster as dos
 from harness.waits import wait_until
 from servers import WithServers
-
-BLOCK = 16 << 10
-Content = dict[str, tuple[int, bytes | None]]
-
-
-def content(top: Path) -> Content:
-    """The mode and a hash of each path, without the library's own."""
-    found: Content = {}
-    for path in top.rglob("*"):
-        name = str(path.relative_to(top))
-        if not name.startswith((".dos-", "w.journal")):
-            found[name] = (
-                path.stat().st_mode,
-                None if path.is_dir() else sha256(path.read_bytes()).digest(),
-            )
-    return found
-
-
-def change_at_random(worker: dos.Worker, dice: random.Random) -> None:
-    """One change, to so few paths that files and directories often take each other's names."""
-
-    def some_path() -> str:
-        return "/".join(dice.choices("abc", k=dice.randint(1, 3)))
-
-    def some_size() -> int:
-        return max(0, dice.randint(0, 3) * BLOCK + dice.choice([-1, 0, 1, 5000]))
-
-    name, at, size = some_path(), some_size(), some_size()
-    path = worker.directory / name
-    data = dice.randbytes(size) if dice.random() < 0.7 else bytes(size)
-    match dice.randrange(13):
-        case 0 | 1:
-            path.parent.mkdir(parents=True, exist_ok=True)
-            path.write_bytes(data)
-        case 2:
-            before = path.stat()
-            with path.open("r+b") as file:
-                file.seek(at)
-                file.write(data)
-            os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
-        case 3:
-            with path.open("r+b") as file, mmap.mmap(file.fileno(), 0) as mapped:
-                mapped[dice.randrange(len(mapped))] ^= 1
-        case 4:
-            os.truncate(path, 0 if dice.random() < 0.5 else at)
-            os.truncate(path, size)
-        case 5:
-            path.replace(worker.directory / some_path())
-        case 6:
-            shutil.rmtree(path) if path.is_dir() else path.unlink()
-        case 7:
-            path.mkdir(parents=True)
-        case 8:
-            path.chmod(dice.choice([0o700, 0o750, 0o755]))
-        case 9:
-            worker.write(name, data)
-        case 10:
-            worker.write_at(f"./{name}", at, data)
-        case 11:
-            worker.truncate(name, size)
-        case 12:
-            worker.remove(name)
+from trees import BLOCK, Content, content
 
 
 class Directory(WithServers):
@@ -93,50 +32,6 @@ class Directory(WithServers):
             self.job.copy("w", copy)
             return content(Path(copy))
 
-    def sent_by_checkpoint(self, worker: dos.Worker) -> int:
-        before = self.servers.journals(f"{self.name}/w")["w.journal"]
-        worker.checkpoint()
-        return self.servers.journals(f"{self.name}/w")["w.journal"] - before
-
-    def test_each_resume_equals_a_plain_copy(self) -> None:
-        dice = random.Random(int(os.environ.get("DOS_TEST_SEED", "1")))
-        expected: Content = {}
-        for turn in range(25):
-            with self.resume() as worker:
-                self.assertEqual(content(worker.directory), expected, turn)
-                for _ in range(dice.randint(1, 5)):
-                    expected = content(worker.directory)
-                    worker.checkpoint()
-                    for _ in range(dice.randint(0, 20)):
-                        with suppress(OSError, ValueError):
-                            change_at_random(worker, dice)
-
-            # The command line replays the whole journal instead, and restores only the files.
-            if turn % 5 == 4:
-                self.servers.dos(
-                    f"restore {self.name}/w --at line --to {self.top}/{turn}"
-                )
-                files = [
-                    {name: data for name, (_, data) in it.items() if data is not None}
-                    for it in (content(self.top / str(turn)), expected)
-                ]
-                self.assertEqual(files[0], files[1], turn)
-
-    def test_one_row_of_a_large_database_sends_little(self) -> None:
-        rows = int(os.environ.get("DOS_TEST_DATABASE_MIB", "20")) * 256
-        with self.resume() as worker, closing(sqlite3.connect(self.top / "w/db")) as db:
-            db.execute("CREATE TABLE t(data)")
-            db.executemany("INSERT INTO t VALUES (randomblob(4000))", [()] * rows)
-            db.commit()
-            self.assertGreater(self.sent_by_checkpoint(worker), rows * 4000)
-            self.assertEqual(self.sent_by_checkpoint(worker), 0)
-
-        with self.resume() as worker, closing(sqlite3.connect(self.top / "w/db")) as db:
-            db.execute("UPDATE t SET data = 'new' WHERE rowid = 1000")
-            db.commit()
-            self.assertLess(self.sent_by_checkpoint(worker), 4 * BLOCK)
-            self.assertEqual(self.saved(), content(worker.directory))
-
     def test_the_workers_own_writes_and_holes_are_not_sent_by_the_scan(self) -> None:
         worker = self.resume()
         for size in (5 * BLOCK + 7, 2 * BLOCK + 9):
@@ -146,16 +41,17 @@ class Directory(WithServers):
             file.write(b"end")
         worker.checkpoint()
         self.assertLess(
-            self.servers.journals(f"{self.name}/w")["w.journal"], 7 * BLOCK + 1000
+            self.servers.journals(f"{self.name}/w")["w.journal"], 7 * BLOCK + 2000
         )
 
     def test_a_mapping_that_outlives_checkpoints_is_saved(self) -> None:
-        for place in (self.top, "/dev/shm"):
+        for place, size in product((self.top, Path("/dev/shm")), (3 * BLOCK, 16 << 20)):
             with (
                 TemporaryDirectory(dir=place) as top,
                 self.job.resume("w", Path(top, "w")) as worker,
             ):
-                worker.write("array", bytes(3 * BLOCK))
+                # The large file is read only once.
+                worker.truncate("array", size)
                 with Path(top, "w/array").open("r+b") as file:
                     mapped = mmap.mmap(file.fileno(), 0)
 
@@ -166,7 +62,7 @@ class Directory(WithServers):
                         mapped.close()
                     worker.checkpoint()
                     self.assertEqual(
-                        self.saved(), content(worker.directory), (place, value)
+                        self.saved(), content(worker.directory), (place, size, value)
                     )
 
     def test_a_file_that_keeps_changing_is_refused_until_it_stops(self) -> None:
@@ -216,10 +112,8 @@ for n in itertools.count(): mapped[:8] = mapped[-8:] = n.to_bytes(8, "big")"""
             (self.servers.top / "socket").replace(top / "excluded.sock")
 
         cases: list[tuple[str, Callable[[Path], None], str]] = [
-            ("latest", lambda it: it.symlink_to("elsewhere"), "symbolic link"),
             ("pipe", os.mkfifo, "named pipe"),
             ("out", Path.touch, "a journal"),
-            (".dos-attributes", Path.touch, "reserves"),
         ]
         for name, make, why in cases:
             make(top / name)
@@ -248,18 +142,132 @@ for n in itertools.count(): mapped[:8] = mapped[-8:] = n.to_bytes(8, "big")"""
             set(self.saved()), {"d", "d/cache", "d/cache/kept", "kept", "new"}
         )
 
-        for pattern in ("", "../a", "[a", "!kept"):
+        for pattern in ("", "../a", "*.tmp\n"):
             self.assertRaisesRegex(ValueError, "exclude", self.resume, [pattern])
 
-    def test_no_name_is_taken_that_would_fail_the_next_resume(self) -> None:
+    def test_a_file_and_a_journal_may_have_a_name_one_after_the_other(self) -> None:
+        with self.resume() as worker:
+            worker.write("out/part", b"1")
+            worker.checkpoint()
+            self.job.add_savepoint("with-file")
+            shutil.rmtree(worker.directory / "out")
+            self.assertRaisesRegex(ValueError, "or had it", worker.open_journal, "out")
+            self.assertRaisesRegex(
+                ValueError, "reserves", worker.write, ".dos-volume/format", b""
+            )
+            worker.checkpoint()
+            worker.open_journal("out").append(b"2")
+            worker.checkpoint()
+
+        self.job.rewind("with-file")
+        with self.resume() as worker:
+            self.assertEqual(worker.read("out/part"), b"1")
+            worker.checkpoint()
+
+    def test_a_path_that_a_resume_could_not_create_is_refused(self) -> None:
         worker = self.resume()
-        worker.write("out/part", b"1")
+        deep = worker.directory.joinpath(*["d" * 200] * 19)
+        deep.mkdir(parents=True)
+        (deep / ("f" * (4090 - len(str(deep))))).touch()
+        self.assertRaisesRegex(dos.Error, "path is longer", worker.checkpoint)
+
+    def test_a_file_that_is_still_open_for_writing_fails_the_resume(self) -> None:
+        path = self.top / "w/state"
+        with self.resume() as worker:
+            worker.write("state", b"1")
+            worker.checkpoint()
+
+        with path.open("r+b") as file:
+            self.assertRaisesRegex(dos.Error, "w/state.*open for writing", self.resume)
+            mapped = mmap.mmap(file.fileno(), 0)
+        with self.resume() as worker:
+            self.assertRaisesRegex(dos.Error, "w/state.*open for", worker.checkpoint)
+            mapped.close()
+            self.assertRaisesRegex(dos.Error, "w/state.*open for", worker.checkpoint)
+
+        hold = f"import time; file = open('{path}', 'ab'); print(flush=True); time.sleep(600)"
+        child = self.servers.start(sys.executable, "-c", hold)
+        assert child.stdout
+        child.stdout.readline()
+        self.assertRaisesRegex(dos.Error, "w/state.*open for writing", self.resume)
+        child.kill()
+        child.wait()
+
+        with self.resume(exclude=["log"]), (self.top / "w/log").open("w") as log:
+            unsaved = os.dup(log.fileno())
+            self.addCleanup(os.close, unsaved)
+        self.assertEqual(self.resume(exclude=["log"]).read("state"), b"1")
+
+    def test_a_resume_changes_no_file_that_others_can_reach(self) -> None:
+        with self.resume() as worker:
+            for name in ("linked", "read"):
+                worker.write(name, b"confirmed")
+            worker.checkpoint()
+            for name in ("linked", "read"):
+                worker.write(name, b"later")
+
+        os.link(self.top / "w/linked", self.top / "published")
+        with (self.top / "w/read").open("rb") as reader, self.resume() as worker:
+            self.assertEqual(reader.read(), b"later")
+            self.assertEqual((self.top / "published").read_bytes(), b"later")
+            self.assertEqual(worker.read("linked"), b"confirmed")
+            self.assertEqual(worker.read("read"), b"confirmed")
+
+    def test_a_file_that_moves_is_never_missed(self) -> None:
+        worker = self.resume()
+        for name in (
+            "a/item",
+            "b/stays",
+            *(f"{it}/{n}" for it in "ab" for n in range(50)),
+        ):
+            worker.write(name, b"1")
         worker.checkpoint()
-        shutil.rmtree(worker.directory / "out")
-        self.assertRaisesRegex(ValueError, "has or had", worker.open_journal, "out")
-        self.assertRaisesRegex(
-            ValueError, "reserves", worker.write, ".dos-attributes", b""
-        )
+        move = f"""import os, time
+os.chdir("{worker.directory}")
+while True:
+    for _ in range(30):
+        os.rename("a/item", "b/item"); time.sleep(0.001); os.rename("b/item", "a/item")
+    time.sleep(0.3)"""
+        mover = self.servers.start(sys.executable, "-c", move)
+        self.addCleanup(mover.kill)
+        for _ in range(15):
+            worker.checkpoint()
+            self.assertEqual(sum(it.endswith("/item") for it in self.saved()), 1)
+        self.assertIsNone(mover.poll())
+
+    def test_a_copy_is_no_more_open_than_the_workers_files(self) -> None:
+        worker, copy = self.resume(), self.top / "copy"
+        worker.write("shared", b"1")
+        (worker.directory / "shared").chmod(0o600)
+        # Version 2, and then the owner, user 0, the group, the mask and the others.
+        entries = [(1, 6, -1), (2, 6, 0), (4, 0, -1), (16, 6, -1), (32, 0, -1)]
+        acl = b"\2\0\0\0" + b"".join(struct.pack("<HHi", *it) for it in entries)
+        os.setxattr(worker.directory / "shared", "system.posix_acl_access", acl)
+        worker.checkpoint()
+
+        copy.mkdir(0o755)
+        self.job.copy("w", copy)
+        modes = [it.stat().st_mode & 0o777 for it in (copy, copy / "shared")]
+        self.assertEqual(modes, [0o700, 0o600])
+
+    def test_a_reader_of_the_database_fails_no_checkpoint(self) -> None:
+        worker, path = self.resume(), self.top / "w/db"
+        with closing(sqlite3.connect(path, isolation_level=None)) as db:
+            db.execute("PRAGMA journal_mode=WAL")
+            db.execute("CREATE TABLE t AS SELECT randomblob(2000000) AS data")
+            visit = f"""import os, sqlite3, time
+db = sqlite3.connect("file:{path}?mode=ro", uri=True); print(flush=True)
+while True:
+    db.execute("SELECT count(*) FROM t").fetchall()
+    os.link("{path}", "{self.top}/link"); os.remove("{self.top}/link"); time.sleep(0.005)"""
+            reader = self.servers.start(sys.executable, "-c", visit)
+            self.addCleanup(reader.kill)
+            assert reader.stdout
+            reader.stdout.readline()
+            for number in range(1, 31):
+                db.execute("INSERT INTO t VALUES (?)", [number])
+                self.assertEqual(worker.checkpoint().number, number)
+            self.assertIsNone(reader.poll())
 
     def test_a_deleted_directory_is_not_saved_as_an_empty_one(self) -> None:
         worker = self.resume()

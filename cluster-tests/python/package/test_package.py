@@ -194,9 +194,6 @@ class Package(unittest.TestCase):
             self.assertRaises(ValueError, a.checkpoint, timeout=timeout)
         self.assertRaises(ValueError, a.open_journal, "state")
         self.assertRaises(ValueError, a.write_at, "state", 2**64 - 1, b"xx")
-        a.write("gone", b"")
-        a.remove("gone")
-        self.assertRaises(ValueError, a.open_journal, "gone")
         self.assertRaises(ValueError, dos.connect, [])
         self.assertEqual(a.checkpoint(timeout=float("inf")), dos.Checkpoint(0, 1))
 

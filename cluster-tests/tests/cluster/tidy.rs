@@ -182,7 +182,7 @@ fn imports_go_down_only_and_no_file_is_too_long() {
 #[test]
 fn the_parts_of_a_workers_directory_do_not_import_their_users() {
     let client = Path::new(env!("CARGO_MANIFEST_DIR")).join("../src/client");
-    let order = ["identity", "local_journal", "journaled_dir", "volume"];
+    let order = ["identity", "local_journal", "volume", "journaled_dir"];
     for (at, part) in order.iter().enumerate() {
         let mut files = Vec::new();
         sources(&client.join(part), &mut files);

@@ -23,4 +23,10 @@ mod _native {
         journal::Journal,
         worker::Worker,
     };
+
+    /// A process may lose access to Python's library before the first message, as by `setuid`.
+    #[pymodule_init]
+    fn import_logging(module: &pyo3::Bound<'_, pyo3::types::PyModule>) -> pyo3::PyResult<()> {
+        module.py().import("logging").map(drop)
+    }
 }

@@ -42,7 +42,7 @@ pub(super) struct OneWorker {
     pub(super) at: Option<At>,
     #[arg(skip)]
     pub(super) nearest: bool,
-    /// Only this file or directory of a worker of `run`, relative to the worker's directory; may be repeated
+    /// Only this file or directory of a worker of `run` or `job.resume`, relative to the worker's directory; may be repeated
     #[arg(long, value_parser = arguments::inner_path())]
     path: Vec<PathBuf>,
     /// Treat paths in the journals that begin with OLD as if they began with NEW, below the directory; may be repeated

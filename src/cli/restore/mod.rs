@@ -119,7 +119,7 @@ pub(super) struct Restore {
     /// refused if that rollback is over
     #[arg(long, value_name = "EPOCH", conflicts_with_all = ["all", "at", "copy"])]
     rollback: Option<u64>,
-    /// Only this file or directory of a worker of `run`, relative to the worker's directory; may be repeated
+    /// Only this file or directory of a worker of `run` or `job.resume`, relative to the worker's directory; may be repeated
     #[arg(long, value_parser = arguments::inner_path(), requires = "copy", conflicts_with = "force")]
     path: Vec<PathBuf>,
     /// Fetch only from this member, given by its number or its client address; needs space for the journals beside the files

@@ -219,7 +219,7 @@ impl Driver {
                 queue.reverse();
             }
             let address = queue.pop().unwrap_or_default();
-            let open = (self.open_message(stream), self.makes_room.until());
+            let open = (self.open_message(stream), self.makes_room.clone());
             let failure = match Session::open(&self.client, &address, open, wait).await {
                 Ok(session) => {
                     self.client.directory().succeeded(&address);

@@ -99,17 +99,27 @@ pub enum AppendPhase {
     Failed(ClientError),
 }
 
-/// The offset up to which a stream's bytes lead to the removal of files, so that a full cluster takes them. Clones share it.
+/// The offsets up to which a stream's bytes free space in the end. Clones share them.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct MakesRoom(Arc<AtomicU64>);
+pub(crate) struct MakesRoom(Arc<[AtomicU64; 2]>);
 
 impl MakesRoom {
-    pub(super) fn until(&self) -> Offset {
-        Offset(self.0.load(Ordering::Relaxed))
+    pub(in crate::client) fn until(&self) -> Offset {
+        Offset(self.0[0].load(Ordering::Relaxed))
     }
 
+    /// The bytes up to here lead to the removal of files, so a full cluster takes them.
     pub(crate) fn extend(&self, until: Offset) {
-        self.0.fetch_max(until.0, Ordering::Relaxed);
+        self.0[0].fetch_max(until.0, Ordering::Relaxed);
+    }
+
+    pub(super) fn replaces_until(&self) -> Offset {
+        Offset(self.0[1].load(Ordering::Relaxed))
+    }
+
+    /// The bytes up to here replace all of the worker's files, so the job's limit lets them pass.
+    pub(in crate::client) fn replace_files(&self, until: Offset) {
+        self.0[1].fetch_max(until.0, Ordering::Relaxed);
     }
 }
 

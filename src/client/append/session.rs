@@ -55,7 +55,7 @@ impl Session {
     pub(super) async fn open(
         client: &Client,
         address: &str,
-        (open, makes_room_until): (pb::OpenAppend, Offset),
+        (open, makes_room): (pb::OpenAppend, super::MakesRoom),
         wait: Wait,
     ) -> Result<Self, Failure> {
         let channel = client
@@ -76,8 +76,16 @@ impl Session {
             }
             let mut stub = stub!(JournalsClient, channel);
             let mut request = tonic::Request::new(ReceiverStream::new(receiver));
-            let until = Some(makes_room_until).filter(|until| until.0 > 0);
-            metadata::put(request.metadata_mut(), metadata::MAKES_ROOM, until);
+            for (key, until) in [
+                (metadata::MAKES_ROOM, makes_room.until()),
+                (metadata::REPLACES_FILES, makes_room.replaces_until()),
+            ] {
+                metadata::put(
+                    request.metadata_mut(),
+                    key,
+                    Some(until).filter(|it| it.0 > 0),
+                );
+            }
             request
                 .metadata_mut()
                 .insert(metadata::FOLLOWS_LEADER, 1.into());

@@ -20,7 +20,7 @@ use crate::{
     env::{
         sync::Mutex,
         task::{self, JoinHandle},
-        time,
+        time::{self, Instant},
     },
     pb,
 };
@@ -34,10 +34,14 @@ const DURABLE_WITHIN: Duration = Duration::from_secs(1);
 /// How often the cluster is asked at first whether a fold is done, and at last.
 const ASK_EVERY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
 
-/// A checkpoint frees the local journal once that is so long. Each trim writes the names of all
-/// files, so many files raise this.
+/// A checkpoint frees the local journal once that is so long.
 const RELEASED_BYTES_MIN: u64 = 4 << 20;
-const RELEASED_BYTES_PER_FILE: u64 = 256;
+/// A job that is short of space is compacted for so little.
+const WASTED_BYTES_MIN: u64 = 32 << 10;
+/// How often a worker with such waste asks whether its job is short of space, and from how much waste
+/// on it does so even while nothing changes.
+const ASK_FOR_SPACE_EVERY: Duration = Duration::from_secs(5);
+const IDLE_ASKS_FROM_BYTES: u64 = 1 << 20;
 
 /// When the history of a [`JournaledDir`](super::JournaledDir) is folded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -104,6 +108,13 @@ impl Drop for OnItsWay {
     }
 }
 
+/// The last checkpoint of a job's worker.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Saved {
+    pub(super) end: Offset,
+    pub(super) files_bytes: u64,
+}
+
 /// Folds in the background until it is dropped.
 #[derive(Debug)]
 pub(super) struct Compactor {
@@ -111,6 +122,7 @@ pub(super) struct Compactor {
     options: watch::Sender<FoldOptions>,
     /// The local journal is not needed before this offset.
     needed_from: watch::Sender<Offset>,
+    saved: watch::Sender<Option<Saved>>,
     is_closed: Arc<Mutex<bool>>,
 }
 
@@ -133,7 +145,8 @@ impl Compactor {
         options.send_modify(|it| it.times = if is_volume { 0 } else { it.times });
         let trimming = (!is_volume).then(|| trimmer.run(needed_from.subscribe()));
 
-        let folding = folding.run(options.subscribe(), needed_from.clone());
+        let saved = watch::channel((folding.mode == Mode::Job).then(Saved::default)).0;
+        let folding = folding.run(options.subscribe(), saved.subscribe(), needed_from.clone());
         let task = task::spawn(async {
             futures::join!(folding, OptionFuture::from(trimming));
         });
@@ -141,14 +154,15 @@ impl Compactor {
             task,
             options,
             needed_from,
+            saved,
             is_closed,
         }
     }
 
-    /// Frees the local journal of so many `files` up to the end of a durable record, if that pays.
-    pub(super) fn release(&self, end: Offset, files: u64) {
-        let least = RELEASED_BYTES_MIN.max(files * RELEASED_BYTES_PER_FILE);
-        raise(&self.needed_from, end, least);
+    /// Follows a checkpoint of a job's worker, and frees the local journal up to there if that pays.
+    pub(super) fn note_checkpoint(&self, saved: Saved) {
+        self.saved.send_replace(Some(saved));
+        raise(&self.needed_from, saved.end, RELEASED_BYTES_MIN);
     }
 
     pub(super) fn set(&self, options: FoldOptions) {
@@ -182,19 +196,38 @@ pub(super) struct Folding {
     pub(super) folded: (Offset, Offset),
 }
 
+/// The last comparison of the history with the files.
+#[derive(Debug, Default)]
+struct Measured {
+    /// The sum of the bytes that had been written and removed.
+    changed_bytes: u64,
+    end: Offset,
+    history_bytes: u64,
+    files_bytes: u64,
+    /// The waste that the last fold has left.
+    left_bytes: u64,
+    asked_at: Option<Instant>,
+}
+
+impl Measured {
+    fn wasted_bytes(&self) -> u64 {
+        self.history_bytes.saturating_sub(self.files_bytes)
+    }
+}
+
 impl Folding {
     async fn run(
         mut self,
         mut options: watch::Receiver<FoldOptions>,
+        saved: watch::Receiver<Option<Saved>>,
         needed_from: watch::Sender<Offset>,
     ) {
         raise(&needed_from, self.folded.1, 1);
 
-        // The length of the history when the files were last measured.
-        let mut measured = 0;
+        let mut measured = Measured::default();
         loop {
-            let wanted = *options.borrow_and_update();
-            let folded = self.fold_if_outgrown(wanted, &mut measured).await;
+            let (wanted, saved) = (*options.borrow_and_update(), *saved.borrow());
+            let folded = self.fold_if_due(wanted, saved, &mut measured).await;
             raise(&needed_from, self.folded.1, 1);
             if let Err(error) = folded {
                 if self.mirror.failure().is_some() {
@@ -204,54 +237,115 @@ impl Folding {
                 time::sleep(RETRY_AFTER).await;
             }
             // Its sender goes together with this task.
-            let _ = time::timeout(LOOK_EVERY, options.changed()).await;
+            if time::timeout(LOOK_EVERY, options.changed()).await.is_ok() {
+                measured = Measured::default();
+            }
         }
     }
 
-    async fn fold_if_outgrown(
+    async fn fold_if_due(
         &mut self,
         options: FoldOptions,
-        measured: &mut u64,
+        saved: Option<Saved>,
+        measured: &mut Measured,
     ) -> Result<(), ClientError> {
-        let (base_end, own_from) = self.folded;
         if options.times == 0 {
             return Ok(());
         }
-        // A change that hangs on the disk holds this lock, and must not block the runtime.
-        let local = self.local.clone();
-        let length = task::blocking(move || local.lock().journal.length()).await;
-        let history = base_end.0 + length.since(own_from);
-        let least = options.bytes_min.max(*measured + *measured / 4);
-        if history < least {
-            return Ok(());
-        }
-        *measured = history;
-        let (local, map) = (self.local.clone(), self.map.clone());
-        let files = task::blocking(move || {
-            let made = local.lock().made.paths();
-            bytes_of(&map, &made)
-        })
-        .await;
+        let is_new = self.measure(options, saved, measured).await;
+        let (history, files) = (measured.history_bytes, measured.files_bytes);
+
         // Else a history that is no longer than its files would be folded again and again.
-        let has_grown = length.since(own_from) >= history / 4;
-        if history / options.times < files || (history / 2 < files && !has_grown) {
+        let has_grown = measured.end.since(self.folded.1) >= history / 4;
+        let is_outgrown = is_new
+            && history >= options.bytes_min
+            && history / options.times >= files
+            && (history / 2 >= files || has_grown);
+        let frees_some = measured.wasted_bytes().saturating_sub(measured.left_bytes)
+            >= WASTED_BYTES_MIN.max(files / 8);
+        if !(is_outgrown || frees_some && self.is_short_of_space(measured, is_new).await) {
             return Ok(());
         }
-        if self.fold(length).await? {
-            *measured = 0;
-        }
+
+        self.fold(measured.end).await?;
+        measured.history_bytes = self.history_bytes(measured.end);
+        measured.left_bytes = measured.wasted_bytes();
         Ok(())
     }
 
-    /// Has the history folded up to `length`, or as far as it is durable. Returns false if that has not made it shorter.
-    async fn fold(&mut self, length: Offset) -> Result<bool, ClientError> {
+    fn history_bytes(&self, end: Offset) -> u64 {
+        let (base_end, own_from) = self.folded;
+        base_end.0 + end.since(own_from)
+    }
+
+    /// Measures the files if enough has changed, and returns whether it has.
+    async fn measure(
+        &self,
+        options: FoldOptions,
+        saved: Option<Saved>,
+        last: &mut Measured,
+    ) -> bool {
+        // A change that hangs on the disk holds this lock, and must not block the runtime.
+        let local = self.local.clone();
+        let (length, removed_bytes) = task::blocking(move || {
+            let local = local.lock();
+            (local.journal.length(), local.removed_bytes)
+        })
+        .await;
+
+        // A fold after a job's last checkpoint would wait for the next one, which a limit may stop.
+        let end = saved.map_or(length, |it| it.end);
+        let history_bytes = self.history_bytes(end);
+        let changed_bytes = end.0.saturating_add(removed_bytes);
+        let is_urgent = saved.is_some()
+            || self.mirror.is_full()
+            || (last.history_bytes + 1..=history_bytes).contains(&options.bytes_min);
+        let least = if is_urgent { 0 } else { last.history_bytes / 4 };
+        if end == last.end
+            || changed_bytes.saturating_sub(last.changed_bytes) < least
+            || history_bytes < WASTED_BYTES_MIN.min(options.bytes_min)
+        {
+            return false;
+        }
+
+        let (local, map) = (self.local.clone(), self.map.clone());
+        let measure = move || {
+            let made = local.lock().made.paths();
+            bytes_of(&map, &made)
+        };
+        last.files_bytes = match saved {
+            Some(saved) => saved.files_bytes,
+            None => task::blocking(measure).await,
+        };
+        last.history_bytes = history_bytes;
+        (last.changed_bytes, last.end) = (changed_bytes, end);
+        true
+    }
+
+    /// Whether the cluster refuses this worker's changes, or its job is near its limit.
+    async fn is_short_of_space(&self, measured: &mut Measured, is_new: bool) -> bool {
+        if self.mirror.is_full() {
+            return true;
+        }
+        let has_asked = measured
+            .asked_at
+            .is_some_and(|it| it.elapsed() < ASK_FOR_SPACE_EVERY);
+        if has_asked || !is_new && measured.wasted_bytes() < IDLE_ASKS_FROM_BYTES {
+            return false;
+        }
+        measured.asked_at = Some(Instant::now());
+        let details = self.client.job_details(&self.journal.owner.job).await;
+        details.is_ok_and(|it| it.is_near_limit)
+    }
+
+    /// Has the history folded up to `length`, or as far as it is durable.
+    async fn fold(&mut self, length: Offset) -> Result<(), ClientError> {
         self.check_alone().await?;
         // A full cluster takes no more until it is folded.
         if let Ok(durable) = time::timeout(DURABLE_WITHIN, self.mirror.wait_durable(length)).await {
             durable?;
         }
         let at = length.min(self.mirror.status().progress.durable);
-        let before = self.folded;
         if at > self.await_folded().await? {
             self.checkpoints.all_from(at).await;
             let begin = pb::BeginFold {
@@ -264,7 +358,7 @@ impl Folding {
             self.client.begin_fold(&self.journal, begin).await?;
             self.await_folded().await?;
         }
-        Ok(self.folded != before)
+        Ok(())
     }
 
     /// Checks that the files are this journal's alone.

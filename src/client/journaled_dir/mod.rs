@@ -15,7 +15,7 @@
 //! If the directory is refused, that happens before any writer is fenced. So opening the wrong directory does no harm to the
 //! worker that runs. A cluster that went back behind the local journal first gets the files as a [`new_beginning`].
 //!
-//! The worker of a job may also let other code change the files. Its checkpoints [`scan`] for those changes.
+//! The worker of a job may also let other code change the files. Its journal has them in another form, which [`scan`] describes.
 
 mod file_records;
 mod fold;
@@ -27,7 +27,8 @@ mod trim;
 pub(crate) mod went_back;
 
 use std::{
-    collections::BTreeMap,
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
     future::Future,
     io::ErrorKind,
     path::{Path, PathBuf},
@@ -46,18 +47,19 @@ use super::{
     waiting::through_outages,
 };
 use crate::{
-    codec::ops::Op,
+    codec::ops::{Op, OpRecord},
     domain::{CheckpointId, Epoch, JournalName, Offset, WorkerRef},
     env::{fs, observe, sync::Mutex, task},
 };
-use fold::{Checkpoints, Compactor};
-use names::Names;
+use fold::{Checkpoints, Compactor, Saved};
 use scan::{Index, Scanner};
 
 pub use fold::FoldOptions;
 
 /// Most bytes of one record: longer writes are split.
 const WRITE_BYTES_MAX: usize = 4 << 20;
+/// So many bytes of other changes may reach a full cluster together with any removal.
+const WITH_REMOVAL_BYTES: u64 = 1 << 10;
 
 /// Options of a [`JournaledDir`].
 #[derive(Debug, Clone, Default)]
@@ -75,12 +77,13 @@ pub struct JournaledDirOptions {
 pub(crate) enum Mode {
     /// A worker, through the directory's methods.
     Plain,
-    /// `run`, through a [volume](super::volume). The servers decide when it is folded, its writer trims the local journal, and it can be
-    /// opened on a full cluster.
+    /// The worker of a job, also with other code. It is restored at each start.
+    Job,
+    /// `run`, through a [volume](super::volume). The servers decide when it is folded, and its writer trims the local journal.
     Volume,
 }
 
-/// The locks that a change holds. They are taken in this order, with that of the names between them.
+/// The locks that a change holds. They are taken in this order, with that of the raw journals between them.
 struct Changing<'a> {
     index: MutexGuard<'a, Option<Index>>,
     local: MutexGuard<'a, Local>,
@@ -115,7 +118,8 @@ pub struct JournaledDir {
     journal: JournalName,
     /// How far the worker's other journals were durable when this was opened.
     others: Mutex<BTreeMap<JournalName, Offset>>,
-    names: Arc<Mutex<Names>>,
+    /// Those that the directory was opened with, and those that the worker has begun since.
+    raw_journals: Arc<Mutex<BTreeSet<JournalName>>>,
     scanner: Scanner,
     map: PathMap,
     pub(crate) local: Arc<Mutex<Local>>,
@@ -242,7 +246,7 @@ impl JournaledDir {
     pub fn set_len(&self, path: &str, length: u64) -> Result<(), ClientError> {
         let mut changing = self.ready(path)?;
         let path = Bytes::copy_from_slice(path.as_bytes());
-        self.change(&mut changing, Op::SetLength { path, length })
+        self.shrink(&mut changing, Op::SetLength { path, length })
     }
 
     /// Removes the file at `path`; it is no error if it does not exist.
@@ -251,8 +255,31 @@ impl JournaledDir {
     /// As [`JournaledDir::write_at`].
     pub fn remove(&self, path: &str) -> Result<(), ClientError> {
         let removed = Bytes::copy_from_slice(path.as_bytes());
-        self.names.lock().note_removed(&removed);
-        self.change(&mut self.ready(path)?, Op::Remove { path: removed })
+        self.shrink(&mut self.ready(path)?, Op::Remove { path: removed })
+    }
+
+    /// Makes a change that may free space. A job's worker asks for room at its checkpoint instead.
+    fn shrink(&self, changing: &mut Changing<'_>, op: Op) -> Result<(), ClientError> {
+        self.change(changing, op)?;
+        if changing.index.is_none() {
+            self.ask_for_room(&mut changing.local);
+        }
+        Ok(())
+    }
+
+    /// Counts the bytes of a raw journal that the worker has removed.
+    pub(super) fn note_freed(&self, bytes: u64) {
+        self.local().note_freed(bytes);
+    }
+
+    /// Asks a full cluster to take the changes so far, if they free far more than they add.
+    pub(super) fn ask_for_room(&self, local: &mut Local) {
+        let end = local.journal.length();
+        let waiting_bytes = end.since(self.handle.durable().max(self.makes_room.until()));
+        if local.freed_bytes > 0 && waiting_bytes <= local.freed_bytes / 2 + WITH_REMOVAL_BYTES {
+            local.freed_bytes = 0;
+            self.makes_room.extend(end);
+        }
     }
 
     /// Makes a checkpoint of everything changed before this call. The returned future may be awaited elsewhere while changes
@@ -400,25 +427,30 @@ impl JournaledDir {
         self.local.lock()
     }
 
-    /// Frees the local journal up to a checkpoint, in the background. This is for a worker that is
-    /// restored at each start, and so never needs those records again.
-    pub(super) fn release_journal(&self, checkpoint: &Receipt) {
+    /// Follows a checkpoint of a job's worker. That is restored at each start, so the local journal
+    /// is freed up to there, in the background.
+    pub(super) fn note_checkpoint(&self, checkpoint: &Receipt) {
         if let Some(end) = checkpoint.offsets.get(&self.journal) {
-            self.folder.release(*end, self.local().made.count());
+            self.note_saved(*end);
         }
+    }
+
+    fn note_saved(&self, end: Offset) {
+        let mut local = self.local();
+        local.freed_bytes = 0;
+        let files_bytes = local.files_bytes.unwrap_or(0);
+        self.folder.note_checkpoint(Saved { end, files_bytes });
     }
 
     /// Locks the local state, if `path` may be changed now.
     fn ready(&self, path: &str) -> Result<Changing<'_>, ClientError> {
         let bad = |why| self.bad_change(path.as_bytes(), why);
         let resolved = self.map.resolve(path.as_bytes());
-        if resolved.map_err(|refusal| bad(refusal.to_string()))?[0]
-            == scan::ATTRIBUTES_FILE.as_bytes()
-        {
+        if names::is_of_format(&resolved.map_err(|refusal| bad(refusal.to_string()))?[0]) {
             return Err(bad("dos-cluster reserves that name for its own use".into()));
         }
-        let (index, names) = (self.scanner.lock(), self.names.lock());
-        let journals = self.identity.journals.keys().chain(&names.raw_journals);
+        let (index, names) = (self.scanner.lock(), self.raw_journals.lock());
+        let journals = self.identity.journals.keys().chain(&*names);
         if identity::is_reserved(&self.map, path.as_bytes(), journals) {
             return Err(bad(
                 "that name belongs to a journal or to an internal file of dos-cluster".into(),
@@ -446,25 +478,33 @@ impl JournaledDir {
         }
     }
 
-    /// Makes a change, and keeps the scan's index in step with it.
+    /// Makes a change. The worker of a job changes the file first, and then its volume.
     fn change(&self, changing: &mut Changing<'_>, op: Op) -> Result<(), ClientError> {
         let Changing { index, local } = changing;
         let Some(index) = &mut **index else {
             return self.apply(local, op);
         };
 
-        // `ready` has refused a path that does not resolve.
-        let names = self.map.resolve(op.path()).unwrap_or_default();
-        let path = Bytes::from(names.join(&b'/'));
-        for gone in index.in_the_way_of(&path) {
-            let removal = Op::Remove { path: gone.clone() };
-            index.note(gone, &removal);
-            self.mirror.grown(local.append_applied(removal)?);
+        let record = OpRecord { tag: 0, op };
+        let at = local.journal.length();
+        let applied = local.files.apply(at.0, &record);
+        local.files.close_files();
+        match applied.map_err(refusal) {
+            Ok(_) => {}
+            Err(Ok(why)) => return Err(self.bad_change(record.op.path(), why)),
+            Err(Err(error)) => {
+                let error = replay_error(&self.directory, error);
+                return Err(local.broken.insert(error).clone());
+            }
         }
 
-        let applied = self.apply(local, op.clone());
-        local.files.close_files();
-        applied.map(|()| index.note(path, &op))
+        // `ready` has refused a path that does not resolve.
+        let names = self.map.resolve(record.op.path()).unwrap_or_default();
+        let local = RefCell::new(&mut **local);
+        let append = |op| local.borrow_mut().append_applied(op).map(drop);
+        let noted = index.note(&names, record.op, &append);
+        self.mirror.grown(local.borrow().journal.length());
+        noted
     }
 
     /// Writes the journal first, then the file, then the mirror.

@@ -1,42 +1,28 @@
 //! Keeps files and raw journals from sharing a name, because a restore puts both into the directory.
 
-use std::collections::{BTreeSet, VecDeque};
-
-use bytes::Bytes;
+use std::collections::BTreeSet;
 
 use super::JournaledDir;
 use crate::{
-    client::{ClientError, WorkerIdentity, identity},
+    client::{
+        ClientError, WorkerIdentity, identity,
+        volume::format::{JOB_VOLUME, OLD_ATTRIBUTES_FILE},
+    },
     domain::{JournalKind, JournalName},
     env::fs,
 };
 
-const REMOVED_FILES_MAX: usize = 1024;
-
-#[derive(Debug)]
-pub(super) struct Names {
-    /// Those that the directory was opened with, and those that the worker has begun since.
-    pub(super) raw_journals: BTreeSet<JournalName>,
-    /// The last files that were removed. A rollback may bring them back.
-    removed_files: VecDeque<Bytes>,
+pub(super) fn raw_journals(identity: &WorkerIdentity) -> BTreeSet<JournalName> {
+    let journals = identity.journals.iter();
+    let raw = journals.filter(|(_, kind)| **kind == JournalKind::Raw);
+    raw.map(|(name, _)| name.clone()).collect()
 }
 
-impl Names {
-    pub(super) fn of(identity: &WorkerIdentity) -> Self {
-        let raw = identity
-            .journals
-            .iter()
-            .filter(|(_, kind)| **kind == JournalKind::Raw);
-        Self {
-            raw_journals: raw.map(|(name, _)| name.clone()).collect(),
-            removed_files: VecDeque::new(),
-        }
-    }
-
-    pub(super) fn note_removed(&mut self, path: &Bytes) {
-        self.removed_files.push_front(path.clone());
-        self.removed_files.truncate(REMOVED_FILES_MAX);
-    }
+/// Whether a restore would take a file of this name for the saved form of a job's directory.
+pub(super) fn is_of_format(name: &[u8]) -> bool {
+    [JOB_VOLUME, OLD_ATTRIBUTES_FILE]
+        .map(str::as_bytes)
+        .contains(&name)
 }
 
 impl JournaledDir {
@@ -45,35 +31,25 @@ impl JournaledDir {
         &self,
         name: &JournalName,
     ) -> Result<(), ClientError> {
-        let mut names = self.names.lock();
-        if self.identity.journals.get(name) == Some(&JournalKind::Ops)
-            || names.raw_journals.contains(name)
-        {
+        let (index, mut names) = (self.scanner.lock(), self.raw_journals.lock());
+        if self.identity.journals.get(name) == Some(&JournalKind::Ops) || names.contains(name) {
             return Ok(());
         }
 
-        let (local, path) = (self.local(), name.as_str());
-        let is_in_the_way = |file: &[u8]| {
-            let rest = file
-                .strip_prefix(b"./")
-                .unwrap_or(file)
-                .strip_prefix(path.as_bytes());
-            matches!(rest, Some([] | [b'/', ..]))
-        };
+        let path = name.as_str();
         if identity::is_own_name(path.as_bytes())
-            || path == super::scan::ATTRIBUTES_FILE
+            || is_of_format(path.as_bytes())
             || fs::symlink_metadata(self.directory.join(path)).is_ok()
-            || local.made.any(is_in_the_way)
-            || names.removed_files.iter().any(|it| is_in_the_way(it))
+            || index.as_ref().is_some_and(|it| it.has(path))
         {
             return Err(ClientError::BadRequest {
                 what: format!("open journal {name}"),
-                why: "a file or directory of the worker has or had that name; choose another name \
-                     for the journal"
+                why: "a file or directory of the worker has that name, or had it at the last \
+                      checkpoint; choose another name for the journal"
                     .into(),
             });
         }
-        names.raw_journals.insert(name.clone());
+        names.insert(name.clone());
         Ok(())
     }
 
@@ -83,7 +59,7 @@ impl JournaledDir {
         &self,
         name: &JournalName,
     ) -> Result<bool, ClientError> {
-        if !self.names.lock().raw_journals.contains(name) {
+        if !self.raw_journals.lock().contains(name) {
             return Ok(false);
         }
 
@@ -92,12 +68,13 @@ impl JournaledDir {
             fs::unless_missing(fs::remove_unsynced(&copy))
                 .map_err(|error| ClientError::local("remove", copy, error))?;
         }
-        self.others.lock().remove(name);
+        let end = self.others.lock().remove(name);
+        self.note_freed(end.map_or(0, |it| it.0));
         Ok(true)
     }
 
     /// Frees the name of a raw journal that the cluster has deleted.
     pub(in crate::client) fn forget_journal(&self, name: &JournalName) {
-        self.names.lock().raw_journals.remove(name);
+        self.raw_journals.lock().remove(name);
     }
 }

@@ -23,6 +23,7 @@ use super::{
 use crate::{
     client::{
         AppendOptions, AppendStream, Client, ClientError, Floor, TakeoverOptions, WorkerIdentity,
+        append::MakesRoom,
         files::sync_dir,
         identity::{self, ADOPT_FILE, Provenance, SENDING_FILE},
         local_journal::{Beginning, MadeFiles, RESTORE, Segments, open_local, settle},
@@ -296,13 +297,16 @@ impl Place<'_> {
             });
         }
         let (kind, options) = (JournalKind::Ops, AppendOptions::of(self.client));
-        let stream = AppendStream::open(
+        // These files may be the only copy, so they must not wait at the job's limit.
+        let makes_room = MakesRoom::default();
+        makes_room.replace_files(Offset(u64::MAX));
+        let stream = AppendStream::open_making_room(
             self.client,
             self.journal,
             kind,
             identity.epoch,
             Some(tail),
-            options,
+            (options, makes_room),
         );
         let mut stream = stream.await?;
         let mut records = BytesMut::from(GroupMark::Begin.encode());

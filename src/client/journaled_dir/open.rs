@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, path::Path, sync::Arc};
 use super::{
     JournaledDir, JournaledDirOptions, Mode,
     fold::{Checkpoints, Compactor, Folding},
-    names::Names,
+    names,
     new_beginning::{self, Place},
     scan::Scanner,
     trim::Trimmer,
@@ -20,6 +20,7 @@ use crate::{
         mirror::{self, JournalMirror},
         read::Floor,
         replay::PathMap,
+        volume::format::JOB_VOLUME,
     },
     domain::{
         Epoch, JournalKind, JournalName, JournalRef, Offset, Rejected, WorkerRef,
@@ -56,29 +57,34 @@ pub(crate) async fn open(
         place,
         options,
         mode,
-        lock: Arc::new(prepare(worker, directory).await?),
+        lock: Arc::new(prepare(worker, directory, mode).await?),
     };
     if !new_beginning::is_due(directory)?
         && let Some(opened) = opening.resume(known).await?
     {
         return Ok(opened);
     }
-    Box::pin(place.begin_anew(mode)).await?;
     let again = || {
         place.refuse(
             "another cluster rollback happened while the directory was being opened".into(),
             "open it again",
         )
     };
+    if mode == Mode::Job {
+        return Err(again());
+    }
+    Box::pin(place.begin_anew(mode)).await?;
     opening.resume(None).await?.ok_or_else(again)
 }
 
-/// What a full cluster still takes of a journal of this length: a volume must be able to start there.
-fn room_to_start(mode: Mode, length: Offset) -> MakesRoom {
+/// What a full cluster still takes of a journal that has this length here, and this tail there. Every
+/// worker can open its directory, in order to remove files.
+fn room_to_start(mode: Mode, length: Offset, tail: Offset) -> MakesRoom {
     let makes_room = MakesRoom::default();
-    if mode == Mode::Volume {
-        makes_room.extend(Offset(length.0 + START_BYTES));
-    }
+    makes_room.extend(match mode {
+        Mode::Volume => Offset(length.0 + START_BYTES),
+        Mode::Plain | Mode::Job => Offset(tail.0 + 1),
+    });
     makes_room
 }
 
@@ -122,12 +128,12 @@ impl Opening<'_> {
         };
         let mut provenance = Provenance::read(directory)?;
         // IMPORTANT: a volume keeps the id of a cluster that went back until the new one has all its changes.
-        if mode == Mode::Plain {
+        if mode != Mode::Volume {
             provenance.confirm(client).await;
         }
         let local = settle(directory, local, scan, there.tail, &identity)?;
         let length = local.journal.length();
-        let makes_room = room_to_start(mode, length);
+        let makes_room = room_to_start(mode, length, there.tail);
         let options = (append_options(&self.options), makes_room.clone());
         let stream = copy.open_stream(identity.epoch, there.tail, length, options);
         let stream = match stream.await {
@@ -173,7 +179,7 @@ impl Opening<'_> {
         Ok(Some(JournaledDir {
             client: client.clone(),
             handle,
-            names: Arc::new(Mutex::new(Names::of(&identity))),
+            raw_journals: Arc::new(Mutex::new(names::raw_journals(&identity))),
             identity,
             directory: directory.to_owned(),
             journal: name.clone(),
@@ -317,7 +323,11 @@ fn journal_name(
 }
 
 /// Creates the directory if it does not exist, locks it, and checks its identity.
-async fn prepare(worker: &WorkerRef, directory: &Path) -> Result<DirectoryLock, ClientError> {
+async fn prepare(
+    worker: &WorkerRef,
+    directory: &Path,
+    mode: Mode,
+) -> Result<DirectoryLock, ClientError> {
     let (worker, directory) = (worker.clone(), directory.to_owned());
     task::blocking(move || {
         let made = fs::create_dir_all_synced(&directory);
@@ -333,6 +343,12 @@ async fn prepare(worker: &WorkerRef, directory: &Path) -> Result<DirectoryLock, 
             return refuse(
                 format!("it belongs to worker {owner}, not to {worker}"),
                 "give each worker a directory of its own",
+            );
+        }
+        if mode != Mode::Job && fs::exists(&directory.join(JOB_VOLUME)).unwrap_or(false) {
+            return refuse(
+                format!("worker {worker} saves its files through a job"),
+                "start it with `Job::resume`",
             );
         }
         if let (Some(then), Some(now)) = (&identity.in_use, identity::this_boot())

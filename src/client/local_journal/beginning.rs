@@ -52,10 +52,6 @@ impl MadeFiles {
         self.0.len() as u64
     }
 
-    pub(crate) fn any(&self, is_wanted: impl Fn(&[u8]) -> bool) -> bool {
-        self.0.keys().any(|path| is_wanted(path))
-    }
-
     pub(crate) fn least_length(&self, path: &[u8]) -> Option<u64> {
         self.0.get(path).copied()
     }

@@ -19,8 +19,13 @@ use crate::{
 pub(crate) struct Local {
     pub(crate) journal: LocalJournal,
     pub(crate) files: Replayer,
-    /// The files that the journal has made.
+    /// The files that the journal has made, unless their size is known.
     pub(crate) made: MadeFiles,
+    /// Set for a job's worker, whose index follows the files.
+    pub(crate) files_bytes: Option<u64>,
+    /// How much the worker has removed so far, and how much of that has made no room yet.
+    pub(crate) removed_bytes: u64,
+    pub(crate) freed_bytes: u64,
     /// In a scanned directory, this is always [`SCANNED_TAG`].
     pub(crate) next_tag: u64,
     /// Set when a change failed half way, so that journal and files differ.
@@ -40,8 +45,27 @@ impl Local {
 
     /// Follows a record that is in the journal and in the files.
     pub(in crate::client) fn note_applied(&mut self, record: &OpRecord) {
-        self.made.note(&record.op);
         self.next_tag += u64::from(![0, SCANNED_TAG].contains(&record.tag));
+        if self.files_bytes.is_some() {
+            return;
+        }
+        let before = match &record.op {
+            Op::WriteV { .. } => None,
+            op => self.made.least_length(op.path()),
+        };
+        let least = self.made.note(&record.op);
+        self.note_freed(before.map_or(0, |it| it - least));
+    }
+
+    pub(in crate::client) fn note_freed(&mut self, bytes: u64) {
+        self.removed_bytes = self.removed_bytes.saturating_add(bytes);
+        self.freed_bytes = self.freed_bytes.saturating_add(bytes);
+    }
+
+    /// Stops following the files, and returns them.
+    pub(in crate::client) fn forget_files(&mut self) -> MadeFiles {
+        self.files_bytes = Some(0);
+        std::mem::take(&mut self.made)
     }
 
     /// Appends a change that the files have already. Returns the journal's new length.
@@ -106,6 +130,9 @@ pub(crate) fn settle(
         journal,
         files,
         made: scan.made,
+        files_bytes: None,
+        removed_bytes: 0,
+        freed_bytes: 0,
         next_tag: 1,
         broken: None,
     })

@@ -64,7 +64,9 @@ pub(crate) use volume::{dry_replay::DryReplay, fed::VolumeReplay};
 
 use super::{Client, ClientError};
 use legacy::Others;
+pub(super) use native::old_content_of;
 use options::Restore;
+pub(super) use options::Resume;
 pub(super) use pipeline::Checked;
 pub(crate) use report::{is_unmapped, refusal};
 use strategy::{Found, Goal};

@@ -104,6 +104,13 @@ pub struct RestoreProgress {
 /// Called with the progress, from any task and often: it must be quick.
 pub type OnProgress<'a> = &'a (dyn Fn(RestoreProgress) + Send + Sync);
 
+/// What is particular to the restore with which a job's worker resumes.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::client) struct Resume {
+    /// Whether the worker's checkpoints scan its directory.
+    pub(in crate::client) scans: bool,
+}
+
 /// What a restore works with.
 pub(crate) struct Restore<'a> {
     pub(super) client: &'a Client,
@@ -116,6 +123,7 @@ pub(crate) struct Restore<'a> {
     pub(super) rollback_epoch: Option<u64>,
     /// Whether a native worker's [current files](super::native::current_files) are fetched instead of its history.
     pub(super) skips_history: bool,
+    pub(super) resume: Option<Resume>,
     /// Set if nobody is fenced and nothing may change in the cluster: the journals as they were listed.
     unfenced: Option<Vec<pb::JournalStat>>,
 }
@@ -139,6 +147,7 @@ impl<'a> Restore<'a> {
             began,
             rollback_epoch: None,
             skips_history: false,
+            resume: None,
             unfenced: None,
         })
     }

@@ -1,6 +1,8 @@
 //! Gives restored files to the worker's user; a restore may run as root.
 
 use std::{
+    collections::HashSet,
+    ffi::OsString,
     io,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
@@ -97,13 +99,21 @@ pub(super) fn give_permissions(
 }
 
 /// Closes restored files to other users, because their journal has no modes. A file that replaces one in `old` may be as open as that.
-pub(super) fn make_private(files: &Path, old: &Path) -> Result<(), ClientError> {
+/// Leaves the entries at the top alone that are `skipped`.
+pub(super) fn make_private(
+    files: &Path,
+    old: &Path,
+    skipped: &HashSet<OsString>,
+) -> Result<(), ClientError> {
     let mut left = vec![PathBuf::new()];
     while let Some(parent) = left.pop() {
         let directory = files.join(&parent);
         for name in
             fs::list_dir(&directory).map_err(|e| ClientError::local("list", &directory, e))?
         {
+            if directory == files && skipped.contains(&name) {
+                continue;
+            }
             let (path, twin) = (directory.join(&name), old.join(&parent).join(&name));
             let twin = fs::symlink_metadata(twin)
                 .ok()

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use super::{
     fetch::{self, Fetched},
     folds::{self, Folds},
-    native::current_files,
+    native::{self, current_files},
     options::{Restore, RestorePhase},
     owner::Created,
     report::{Replayed, RestoreReport, RestoredJournal},
@@ -61,14 +61,22 @@ impl<'a> Checked<'a> {
     pub(in crate::client) async fn of_worker(
         client: &'a Client,
         options: super::RestoreOptions,
+        resume: super::Resume,
     ) -> Result<Self, ClientError> {
         let mut restore = Restore::new(client, options, &|_| {}).await?;
-        restore.skips_history = true;
-        let found = Found::find(client, &restore.options, super::Goal::Worker).await?;
+        (restore.skips_history, restore.resume) = (true, Some(resume));
+        let mut found = Found::find(client, &restore.options, super::Goal::Worker).await?;
+        if let Strategy::Native(native) = &mut found.strategy {
+            native.target.takes_force = false;
+        }
         let (worker, needed) = (restore.options.worker.clone(), found.needed());
         let checked = Self::new(restore, found).await?;
         Self::try_out(client, std::slice::from_ref(&checked)).await?;
 
+        // Files that are there already need no second copy.
+        if native::has_volume(&super::old_content_of(&checked.restore.options.to)?) {
+            return Ok(checked);
+        }
         let parent = checked.strategy.staging().parent;
         for ops in needed.iter().filter(|it| it.kind == JournalKind::Ops) {
             let journal = (&worker.journal(ops.name.clone()), ops.end);
@@ -296,9 +304,14 @@ impl Restore<'_> {
         provenance.confirm(client).await;
         let (strategy, taken_over) = {
             let (options, staging, taken) = (options.clone(), staging.clone(), taken.clone());
+            let resume = self.resume;
             let completing = move || {
-                strategy.complete(&options, &staging, &taken, &provenance)?;
-                staging.sync()?;
+                strategy.complete((&options, resume), &staging, &taken, &provenance)?;
+                // Nobody trusts the files of a job's volume before another resume has verified them.
+                match resume.is_some() && native::has_volume(&staging.files()) {
+                    true => staging.sync_identity()?,
+                    false => staging.sync()?,
+                }
                 Ok::<_, ClientError>((strategy, taken))
             };
             task::blocking(completing).await?

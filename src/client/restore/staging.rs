@@ -24,7 +24,7 @@ use crate::{
     client::{
         ClientError,
         files::{sync_dir, sync_tree_on},
-        identity::{DirectoryLock, LOCK_FILE},
+        identity::{DirectoryLock, IDENTITY_FILE, LOCK_FILE},
         local_journal::{SEGMENT_BYTES, Segments},
         volume::format,
     },
@@ -291,6 +291,8 @@ impl Staging {
         let path = place.free(number);
         fs::create_dir(&path).map_err(|e| ClientError::local("create", &path, e))?;
         let mut root = Root { path, held: None };
+        fs::restrict(&root.path, 0)
+            .map_err(|e| ClientError::local("change the mode of", &root.path, e))?;
         let disk = FileSystem::of(&root.path);
         let disk = disk.map_err(|e| ClientError::local("open", &root.path, e))?;
         root.held = Some((DirectoryLock::take(&root.path)?, disk));
@@ -334,6 +336,14 @@ impl Staging {
         };
         let synced = sync_tree_on(disk, &self.root.path);
         synced.map_err(|(path, e)| ClientError::local("sync", path, e))
+    }
+
+    /// Makes durable only whose the files are.
+    pub(super) fn sync_identity(&self) -> Result<(), ClientError> {
+        let path = self.files().join(IDENTITY_FILE);
+        let synced = fs::open(&path).and_then(|it| it.sync_all());
+        let synced = synced.and_then(|()| sync_dir(&self.files()));
+        synced.map_err(|e| ClientError::local("sync", path, e))
     }
 
     /// Removes it; returns its path if it is still there.

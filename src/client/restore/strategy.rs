@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use super::{
     legacy::{Legacy, Others, refuse_lone_cut},
     listed::{Listed, PlannedJournal, listed, padding_of, planned},
-    native::Native,
-    options::{Restore, RestoreOptions, refuse_cut},
+    native::{self, Native},
+    options::{Restore, RestoreOptions, Resume, refuse_cut},
     owner::Created,
     pipeline::Sources,
     report::Replayed,
@@ -44,7 +44,7 @@ pub(crate) enum Strategy {
 pub(crate) enum Goal<'a> {
     /// The directory in which the worker goes on.
     Worker,
-    /// Files without an identity; of a volume only these paths, if there are any.
+    /// Files without an identity; of a volume or a job's worker only these paths, if there are any.
     Copy(&'a [PathBuf]),
     /// The volume for a host of `run`, even if the worker has none yet.
     Host,
@@ -140,7 +140,11 @@ impl Found {
     /// What needs space of the journals to fetch.
     pub(crate) fn needed(&self) -> Vec<Needed> {
         match &self.strategy {
-            Strategy::Volume(volume) if !volume.only.is_empty() => Vec::new(),
+            Strategy::Volume(Volume { native, .. }) | Strategy::Native(native)
+                if !native.only.is_empty() =>
+            {
+                Vec::new()
+            }
             _ => Needed::all(&self.journals, &self.listed),
         }
     }
@@ -213,21 +217,20 @@ impl Strategy {
         let native = |plain| Native::new(options, listed, plain);
         let volume = |only: &[PathBuf]| {
             let mut native = native(None)?;
-            native.target.takes_force = only.is_empty();
-            Ok(Self::Volume(Volume {
-                native,
-                only: only.into(),
-            }))
+            (native.only, native.target.takes_force) = (only.into(), only.is_empty());
+            Ok(Self::Volume(Volume { native }))
         };
         let has_volume = listed.keys().any(is_volume);
         match (Legacy::find(client, options, listed).await?, goal) {
             (_, Goal::Host) => volume(&[]),
             (None, Goal::Worker) if has_volume => volume(&[]),
             (None, Goal::Copy(only)) if has_volume => volume(only),
-            (_, Goal::Copy([_, ..])) => Err(ClientError::Refused {
-                what: format!("copy a part of worker {}", options.worker),
-                why: "--path is only for workers of `dos-cluster run`".into(),
-            }),
+            (None, Goal::Copy(only @ [_, ..])) => {
+                let mut native = native(Some(listed.keys().cloned().collect()))?;
+                (native.only, native.target.takes_force) = (only.into(), false);
+                Ok(Self::Native(native))
+            }
+            (_, Goal::Copy([_, ..])) => Err(native::has_no_paths(&options.worker)),
             (Some(legacy), _) => Ok(Self::Legacy(legacy)),
             (None, Goal::Worker) => native(None).map(Self::Native),
             (None, Goal::Copy([])) => {
@@ -318,35 +321,24 @@ impl Strategy {
         staging: &Staging,
         taken: &mut TakenOver,
     ) -> Result<Option<Replayed>, ClientError> {
-        let fetched;
-        let replayed = match self {
-            Self::Volume(volume) => {
-                return Box::pin(volume.make(restore, sources, staging, taken)).await;
-            }
-            Self::Native(native) => {
-                if restore.skips_history {
-                    let made = native.fetch_current_files(restore, sources, staging, taken);
-                    if let Some(made) = Box::pin(made).await? {
-                        return Ok(Some(made));
-                    }
-                }
-                fetched = sources.fetch(restore, staging, taken).await?;
-                native
-                    .replay(restore, staging, taken, &sources.folds, None)
-                    .await?
-            }
+        match self {
+            Self::Volume(volume) => Box::pin(volume.make(restore, sources, staging, taken)).await,
+            Self::Native(native) => Box::pin(native.make(restore, sources, staging, taken)).await,
             Self::Legacy(legacy) => {
-                fetched = sources.fetch(restore, staging, taken).await?;
-                Some(legacy.replay(restore, staging, taken).await?)
+                let fetched = sources.fetch(restore, staging, taken).await?;
+                let replayed = legacy.replay(restore, staging, taken).await?;
+                Ok(Some(Replayed {
+                    fetched,
+                    ..replayed
+                }))
             }
-        };
-        Ok(replayed.map(|it| Replayed { fetched, ..it }))
+        }
     }
 
     /// Makes the staged files what they are to be in the target, owners included.
     pub(super) fn complete(
         &self,
-        options: &RestoreOptions,
+        options: (&RestoreOptions, Option<Resume>),
         staging: &Staging,
         taken: &TakenOver,
         provenance: &Provenance,

@@ -2,12 +2,11 @@
 
 use std::path::Path;
 
-use super::{Job, JobError, removed_journals};
+use super::{Job, JobError};
 use crate::{
-    client::{ClientError, jobs::find_savepoint, journaled_dir::scan, restore::RestoreOptions},
+    client::{ClientError, jobs::find_savepoint, restore::RestoreOptions},
     codec::wire::checkpoint_id_from_pb,
     domain::{CheckpointId, Rejected, RestorePoint, WorkerName},
-    env::{fs, task},
 };
 
 /// The line of a running job may expire between two calls.
@@ -69,15 +68,6 @@ impl Job {
             let why = format!("{} is missing from the copy: {}", refused.path, refused.why);
             return Err(ClientError::Refused { what, why }.into());
         }
-
-        let directory = report.directory;
-        task::blocking(move || {
-            scan::apply_attributes(&directory, None)?;
-            let list = directory.join(removed_journals::FILE);
-            fs::unless_missing(fs::remove_unsynced(&list))
-                .map_err(|error| ClientError::local("remove", list, error))
-        })
-        .await?;
         Ok(report.checkpoint.unwrap_or_default())
     }
 

@@ -5,6 +5,7 @@
 //! cluster records who has not resumed yet. So workers never roll each other back for ever.
 
 mod copy;
+mod open_files;
 mod removed_journals;
 mod resume;
 mod uncovered;
@@ -28,6 +29,7 @@ use crate::{
     pb,
 };
 pub use copy::CopyPoint;
+pub(super) use removed_journals::FILE as REMOVED_JOURNALS_FILE;
 pub use resume::ResumeOptions;
 pub(super) use resume::resumed_by;
 pub use worker::JobWorker;
@@ -45,7 +47,7 @@ pub enum JobError {
         that the recovery line had not reached"
     )]
     RolledBack(JobName),
-    /// A file has changed while a checkpoint was saving it. The call has made no checkpoint.
+    /// A file has kept changing while a checkpoint was saving it. The call has made no checkpoint.
     #[error(
         "cannot save {0:?} in a checkpoint: the file changed while it was being saved; pause \
          whatever writes to it, and repeat the call"

@@ -3,19 +3,27 @@
 //! Until then, a file of the worker has their names, one on each line. So a checkpoint that leaves
 //! a journal out also records that it is to be deleted, and a rollback undoes both.
 
-use std::{collections::BTreeSet, io::ErrorKind};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::ErrorKind,
+};
 
 use super::resume::Attempt;
 use crate::{
     client::{ClientError, JournaledDir},
-    domain::{JournalName, Rejected},
+    codec::wire::checkpoint_id_from_pb,
+    domain::{CheckpointId, JournalName, Rejected},
     env::{fs, sync::Mutex},
 };
 
-pub(super) const FILE: &str = ".dos-removed-journals";
+pub(in crate::client) const FILE: &str = ".dos-removed-journals";
 
 #[derive(Debug)]
-pub(super) struct RemovedJournals(Mutex<BTreeSet<JournalName>>);
+pub(super) struct RemovedJournals {
+    names: Mutex<BTreeSet<JournalName>>,
+    /// The checkpoint that needed a journal at the last attempt to delete it.
+    needed_by: Mutex<BTreeMap<JournalName, CheckpointId>>,
+}
 
 impl RemovedJournals {
     /// Reads the list of a directory that was just restored.
@@ -31,15 +39,18 @@ impl RemovedJournals {
         for name in &names {
             files.give_up_journal(name)?;
         }
-        Ok(Self(Mutex::new(names)))
+        Ok(Self {
+            names: Mutex::new(names),
+            needed_by: Mutex::default(),
+        })
     }
 
     pub(super) fn names(&self) -> BTreeSet<JournalName> {
-        self.0.lock().clone()
+        self.names.lock().clone()
     }
 
     pub(super) fn add(&self, files: &JournaledDir, name: JournalName) -> Result<(), ClientError> {
-        let mut names = self.0.lock();
+        let mut names = self.names.lock();
         if files.give_up_journal(&name)? && names.insert(name) {
             write(files, &names)?;
         }
@@ -53,7 +64,9 @@ impl RemovedJournals {
         files: &JournaledDir,
         attempt: &Attempt,
     ) -> Result<(), ClientError> {
-        for name in names {
+        let saved = self.kept_by_savepoints(attempt).await;
+        for name in names.difference(&saved).cloned() {
+            self.needed_by.lock().remove(&name);
             let journal = attempt.worker.journal(name.clone());
             match attempt
                 .job
@@ -61,7 +74,10 @@ impl RemovedJournals {
                 .prune_journal(&journal, attempt.epoch)
                 .await
             {
-                Ok(Some(_needed_by)) => continue,
+                Ok(Some(id)) => {
+                    self.needed_by.lock().insert(name, id);
+                    continue;
+                }
                 Ok(None) => {}
                 Err(error) => match error.rejected() {
                     Some(Rejected::UnknownJournal { .. }) => {}
@@ -75,12 +91,25 @@ impl RemovedJournals {
                 },
             }
 
-            let mut names = self.0.lock();
+            let mut names = self.names.lock();
             names.remove(&name);
             files.forget_journal(&name);
             write(files, &names)?;
         }
         Ok(())
+    }
+
+    /// The journals that a savepoint still needs. Each attempt to delete one would cost a log entry.
+    async fn kept_by_savepoints(&self, attempt: &Attempt) -> BTreeSet<JournalName> {
+        let mut needed_by = self.needed_by.lock().clone();
+        if !needed_by.is_empty() {
+            let details = attempt.job.client.job_details(&attempt.worker.job).await;
+            let savepoints = details.unwrap_or_default().savepoints.into_iter();
+            let saved =
+                BTreeSet::from_iter(savepoints.flat_map(|it| checkpoint_id_from_pb(it.checkpoint)));
+            needed_by.retain(|_, id| saved.contains(id));
+        }
+        needed_by.into_keys().collect()
     }
 }
 

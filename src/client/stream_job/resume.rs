@@ -2,14 +2,18 @@
 
 use std::{collections::BTreeSet, path::Path};
 
-use super::{Job, JobError, JobWorker};
+use super::{Job, JobError, JobWorker, open_files::OldMappings};
 use crate::{
     client::{
         ClientError, Effect, Floor, JournaledDir, JournaledDirOptions, RollbackOptions,
         WorkerIdentity,
         identity::{Provenance, is_marked},
-        journaled_dir::scan::{self, Excludes},
-        restore::{Checked, RestoreOptions},
+        journaled_dir::{
+            Mode,
+            open::open,
+            scan::{self, Excludes},
+        },
+        restore::{Checked, RestoreOptions, Resume, old_content_of},
     },
     codec::wire::{checkpoint_id_from_pb, worker_from_pb},
     domain::{
@@ -28,7 +32,7 @@ pub struct ResumeOptions {
     /// that, only the changes through [`JobWorker::files`] survive. The default is true.
     pub scan: bool,
     /// Patterns for files and directories that the scan leaves out, and that a resume therefore
-    /// deletes. `*.tmp` matches names at any depth. A pattern with a slash, as in `/cache` or
+    /// deletes, as in a `.gitignore`. `*.tmp` matches names at any depth. A pattern with a slash, as in `/cache` or
     /// `logs/**/*.gz`, matches paths from the top of the directory.
     pub exclude: Vec<String>,
 }
@@ -86,11 +90,13 @@ fn is_new(stat: &pb::WorkerStat) -> bool {
 
 impl Job {
     /// Fences the worker's earlier process, and restores the job's recovery line into `directory`.
-    /// That must be missing, empty or this worker's; all its content is replaced.
+    /// That must be missing, empty or this worker's; all its content is replaced, but only the blocks
+    /// that differ are downloaded.
     ///
     /// # Errors
-    /// Before anybody is fenced: `LocalState` if the directory is in use, has other files (also those
-    /// of another user or worker), or is from another cluster; `Refused` if the job has other workers. Or as
+    /// Before anybody is fenced: `LocalState` if the directory is in use, has a file that this process
+    /// still has open for writing, has other files (also those of another user or worker), or is from another cluster;
+    /// `Refused` if the job has other workers. Or as
     /// [a restore](crate::client::Client::restore). The call may be repeated.
     pub async fn resume(
         &self,
@@ -174,11 +180,22 @@ impl Job {
             ..RestoreOptions::new(worker.clone(), directory, &by)
         };
         self.register().await?;
-        let restore = Box::pin(Checked::of_worker(client, options)).await?;
-        if force {
-            let directory = directory.to_owned();
-            task::blocking(move || scan::refuse_foreign(&directory)).await?;
-        }
+        let resume = Resume {
+            scans: excludes.is_some(),
+        };
+        let restore = Box::pin(Checked::of_worker(client, options, resume)).await?;
+        let (place, name, left_out) = (directory.to_owned(), worker.clone(), excludes.clone());
+        let mappings = task::blocking(move || {
+            scan::refuse_read_only(&place)?;
+            if force {
+                scan::refuse_foreign(&place)?;
+            }
+            left_out.map_or_else(
+                || Ok(OldMappings::default()),
+                |it| OldMappings::find(&place, &name, &it),
+            )
+        })
+        .await?;
 
         let (stat, rollback) = self.roll_back_for(worker).await?;
         let line = checkpoint_id_from_pb(rollback.checkpoint).ok();
@@ -208,7 +225,9 @@ impl Job {
         };
 
         match opened.await {
-            Ok(files) => JobWorker::new(attempt, files, line.unwrap_or_default()).map(Some),
+            Ok(files) => {
+                JobWorker::new(attempt, files, line.unwrap_or_default(), mappings).map(Some)
+            }
             // The answer to the takeover was lost, and its repetition met the raised epoch.
             Err(ClientError::Rejected {
                 effect: Effect::Unknown,
@@ -227,30 +246,22 @@ impl Job {
         excludes: Option<Excludes>,
     ) -> Result<JournaledDir, ClientError> {
         let options = JournaledDirOptions::default();
-        let files = JournaledDir::open(&self.client, worker, directory, options).await?;
-
-        let (restored, is_scanned) = (directory.to_owned(), Some(excludes.is_some()));
-        let attributes =
-            task::blocking(move || scan::apply_attributes(&restored, is_scanned)).await?;
-        if let Some(excludes) = excludes {
-            files.begin_scans(excludes, attributes).await?;
-        }
+        let files = open(&self.client, worker, directory, options, Mode::Job, None).await?;
+        files.begin_volume(excludes).await?;
         Ok(files)
     }
 
     /// Whether a directory is a worker's. Refuses one that may have the only copy of checkpoints.
     async fn may_replace(&self, worker: &WorkerRef, directory: &Path) -> Result<bool, ClientError> {
-        let identity = match WorkerIdentity::read(directory) {
-            Ok(Some(identity)) => identity,
-            Ok(None) => return Ok(false),
-            // A restore into the directory was interrupted, after it had passed this check.
-            Err(_) if is_marked(directory)? => return Ok(true),
-            Err(error) => return Err(error),
+        let home = old_content_of(directory)?;
+        let Some(identity) = WorkerIdentity::read(&home)? else {
+            // A restore into the directory may have been interrupted, after it had passed this check.
+            return is_marked(directory);
         };
 
         let stat = self.client.stat_worker(worker).await?;
         let is_known = stat.is_some_and(|it| !is_new(&it) && it.epoch >= identity.epoch.0);
-        let cluster = Provenance::read(directory)?.cluster;
+        let cluster = Provenance::read(&home)?.cluster;
         let is_of_cluster = cluster.is_none() || cluster == self.client.cluster_id();
         // The restore refuses the directory of another worker.
         if is_known && is_of_cluster || identity.worker != *worker {

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use tokio::sync::Mutex as AsyncMutex;
 
-use super::{JobError, removed_journals::RemovedJournals, resume::Attempt};
+use super::{
+    JobError, open_files::OldMappings, removed_journals::RemovedJournals, resume::Attempt,
+};
 use crate::{
     client::{
         AppendOptions, AppendStream, ClientError, Floor, JournaledDir,
@@ -33,6 +35,7 @@ struct Progress {
     covered: BTreeMap<JournalName, Offset>,
     /// Whether the last commit may have arrived without an answer. Its repetition must be the same.
     is_unanswered: bool,
+    old_mappings: OldMappings,
 }
 
 impl JobWorker {
@@ -40,13 +43,17 @@ impl JobWorker {
         attempt: Attempt,
         files: JournaledDir,
         last: CheckpointId,
+        old_mappings: OldMappings,
     ) -> Result<Self, ClientError> {
         Ok(Self {
             attempt,
             removed: RemovedJournals::read(&files)?,
             files,
             last: Mutex::new(last),
-            progress: AsyncMutex::default(),
+            progress: AsyncMutex::new(Progress {
+                old_mappings,
+                ..Progress::default()
+            }),
         })
     }
 
@@ -67,7 +74,8 @@ impl JobWorker {
     }
 
     /// Makes the directory's files durable, as the checkpoint with the next number. Waits through
-    /// any outage, and logs a long wait. A change during the call may or may not be included.
+    /// any outage, and logs a long wait. A change during the call may or may not be included. While
+    /// files keep changing, the call looks again for ten seconds.
     ///
     /// # Errors
     /// `RolledBack`; `FileChanged`; `Refused` for a file that cannot be saved; or as
@@ -105,20 +113,25 @@ impl JobWorker {
     }
 
     async fn commit(&self, id: CheckpointId, progress: &mut Progress) -> Result<(), ScanError> {
+        progress.old_mappings.check().await?;
         let removed = self.removed.names();
-        progress.covered.retain(|name, _| !removed.contains(name));
+        let uncovered = progress
+            .covered
+            .extract_if(.., |name, _| removed.contains(name));
+        self.files.note_freed(uncovered.map(|(_, end)| end.0).sum());
         if !progress.is_unanswered {
             self.removed
                 .prune(removed, &self.files, &self.attempt)
                 .await?;
         }
         self.files.scan().await?;
+        self.files.ask_for_room(&mut self.files.local());
 
         progress.is_unanswered = true;
         let commit = self
             .files
             .checkpoint_with(id, progress.covered.clone(), OnOutage::Wait);
-        self.files.release_journal(&commit.await?);
+        self.files.note_checkpoint(&commit.await?);
         progress.is_unanswered = false;
         Ok(())
     }

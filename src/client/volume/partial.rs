@@ -1,4 +1,4 @@
-//! Fetches the tables of a volume, and the content of only some of its paths.
+//! Fetches a part of a volume: only some of its paths, or only what differs from the files that are there.
 
 use std::{collections::BTreeMap, path::PathBuf};
 
@@ -16,7 +16,7 @@ use crate::{
         read_files::{Answer, FilesReader},
         restore::{OnProgress, RestorePhase, RestoreProgress},
     },
-    domain::{JournalRef, Offset, limits::RANGES_MAX},
+    domain::{ByteSize, JournalRef, Offset, limits::RANGES_MAX},
     env::{fs, task},
     pb,
 };
@@ -29,54 +29,96 @@ pub(in crate::client) struct PartialCopy<'a> {
     pub(in crate::client) client: &'a Client,
     pub(in crate::client) journal: &'a JournalRef,
     pub(in crate::client) position: Offset,
-    /// It must be empty.
     pub(in crate::client) directory: PathBuf,
+    /// What the journal has before the names of the volume's files.
+    pub(in crate::client) prefix: String,
     pub(in crate::client) on_progress: OnProgress<'a>,
 }
 
 impl PartialCopy<'_> {
-    /// Returns `None` if the servers refuse that, as while they index the journal.
+    /// Fetches some paths into the empty directory. Returns `None` if the servers refuse that, as while they index the journal.
     pub(in crate::client) async fn fetch(
         &self,
         only: &[PathBuf],
     ) -> Result<Option<Received>, ClientError> {
         let data = self.directory.join(DATA_DIR);
         fs::create_dir(&data).map_err(|error| ClientError::local("create", data, error))?;
-        let mut received = Received::new();
-        if !is_served(
-            self.read(TABLE_FILES.map(String::from).into(), &mut received)
-                .await,
-        )? {
-            return Ok(None);
-        }
-        let directory = self.directory.clone();
-        let only = only.to_vec();
-        let tree = task::blocking(move || Tree::load(&directory)?.only(&only)).await?;
-        for some in Vec::from_iter(tree.file_inodes()).chunks(RANGES_MAX) {
-            if !is_served(
-                self.read(some.iter().copied().map(data_path).collect(), &mut received)
-                    .await,
-            )? {
-                return Ok(None);
-            }
-        }
-        Ok(Some(received))
-    }
-
-    async fn read(&self, paths: Vec<String>, received: &mut Received) -> Result<(), ClientError> {
         let whole = |path: String| pb::FileRange {
             path: path.into(),
             from: 0,
             to: u64::MAX,
         };
-        let stat = mirror::stat(self.client, self.journal).await?.stat;
-        let request = pb::ReadFilesRequest {
-            ranges: paths.into_iter().map(whole).collect(),
-            ..pb::ReadFilesRequest::at(&stat.unwrap_or_default(), self.position)
+        let mut received = Received::new();
+        let tables = TABLE_FILES.map(|it| whole(it.into())).into();
+        if !is_served(self.read_ranges(tables, &mut received).await)? {
+            return Ok(None);
+        }
+
+        let directory = self.directory.clone();
+        let only = only.to_vec();
+        let tree = task::blocking(move || Tree::load(&directory)?.only(&only)).await?;
+        let files = tree.file_inodes().into_iter().map(data_path).map(whole);
+        let read = self.read_ranges(files.collect(), &mut received).await;
+        Ok(is_served(read)?.then_some(received))
+    }
+
+    /// Compares the files in the directory with the cluster's hashes, and fetches the blocks that
+    /// differ. Returns false if the servers refuse that.
+    pub(in crate::client) async fn resync(&self) -> Result<bool, ClientError> {
+        let resynced = async {
+            let mut received = Received::new();
+            let request = pb::ReadFilesRequest {
+                all: true,
+                hashes: true,
+                ..self.request().await?
+            };
+            let mut files = self.read(request, &mut received).await?;
+            let differing = task::blocking(move || files.remove_others().map(|()| files.differing));
+            let differing = differing.await.map_err(|error| self.failed(error))?;
+            self.read_ranges(differing.into_list(), &mut received)
+                .await?;
+
+            let received = ByteSize(received.values().sum());
+            tracing::info!(worker = %self.journal.owner, %received, "the local files were compared with the cluster's hashes, and resynced");
+            Ok(())
         };
+        is_served(resynced.await)
+    }
+
+    async fn request(&self) -> Result<pb::ReadFilesRequest, ClientError> {
+        let stat = mirror::stat(self.client, self.journal).await?.stat;
+        Ok(pb::ReadFilesRequest::at(
+            &stat.unwrap_or_default(),
+            self.position,
+        ))
+    }
+
+    async fn read_ranges(
+        &self,
+        mut ranges: Vec<pb::FileRange>,
+        received: &mut Received,
+    ) -> Result<(), ClientError> {
+        for range in &mut ranges {
+            range.path = [self.prefix.as_bytes(), &range.path].concat().into();
+        }
+        for some in ranges.chunks(RANGES_MAX) {
+            let request = pb::ReadFilesRequest {
+                ranges: some.into(),
+                ..self.request().await?
+            };
+            self.read(request, received).await?;
+        }
+        Ok(())
+    }
+
+    async fn read(
+        &self,
+        request: pb::ReadFilesRequest,
+        received: &mut Received,
+    ) -> Result<Files, ClientError> {
         let mut reader = FilesReader::new(self.client, &self.journal.owner, request);
         let mut files = Files::new(&self.directory, Some(MadeFiles::default()));
-        while let Answer::Parts(parts) = reader.next().await? {
+        while let Answer::Parts(mut parts) = reader.next().await? {
             *received.entry(reader.member().into()).or_default() += parts.encoded_len() as u64;
             let bytes_done = received.values().sum();
             (self.on_progress)(RestoreProgress {
@@ -84,11 +126,21 @@ impl PartialCopy<'_> {
                 bytes_done,
                 bytes_total: parts.left_bytes.saturating_add(bytes_done),
             });
+
+            parts
+                .parts
+                .retain(|it| it.path.starts_with(self.prefix.as_bytes()));
+            for part in &mut parts.parts {
+                part.path = part.path.slice(self.prefix.len()..);
+            }
             let applied = task::blocking(move || files.apply_all(parts).map(|()| files)).await;
-            files =
-                applied.map_err(|error| ClientError::local("write to", &self.directory, error))?;
+            files = applied.map_err(|error| self.failed(error))?;
         }
-        Ok(())
+        Ok(files)
+    }
+
+    fn failed(&self, error: std::io::Error) -> ClientError {
+        ClientError::local("write to", &self.directory, error)
     }
 }
 
@@ -96,7 +148,7 @@ impl PartialCopy<'_> {
 fn is_served(read: Result<(), ClientError>) -> Result<bool, ClientError> {
     match read {
         Err(error) if !error.kind().is_outage() && !matches!(error, ClientError::Local { .. }) => {
-            tracing::info!(%error, "all files are fetched, and not only those of --path");
+            tracing::info!(%error, "all files are fetched, and not only a part");
             Ok(false)
         }
         read => read.map(|()| true),

@@ -199,6 +199,9 @@ mod tests {
                 files: Replayer::new(PathMap::new(directory.path().to_owned())),
                 made: scan.made,
                 next_tag: 1,
+                files_bytes: None,
+                removed_bytes: 0,
+                freed_bytes: 0,
                 broken: None,
             });
             let volume = Self { directory, local };

@@ -37,6 +37,13 @@ pub(super) struct Blocks {
 }
 
 impl Blocks {
+    /// About how much of the file is not zeros.
+    pub(super) fn stored_bytes(&self) -> u64 {
+        self.length
+            .unwrap_or(0)
+            .min(self.hashes.len() as u64 * BLOCK)
+    }
+
     /// Follows a record that sets the length.
     pub(super) fn note_length(&mut self, length: u64) {
         if Some(length) < self.length {

@@ -1,17 +1,23 @@
-//! Finds the changes that other code has made in a worker's directory, and appends them to its
-//! journal. Here the files change first, so such a directory is restored at each start.
+//! Saves the directory of a job's worker as a [volume](crate::client::volume::format) in its journal.
+//!
+//! The directory has plain files, which other code may change. A scan finds those changes. Here the
+//! files change before the journal does, so such a directory is restored at each start.
 //!
 //! | file | job |
 //! | --- | --- |
-//! | `tree.rs` | lists the directory, and refuses what cannot be saved |
-//! | `index.rs` | chooses the files to read, and detects a file that changes meanwhile |
+//! | `listing.rs` | lists the directory, and refuses what cannot be saved |
+//! | `excludes.rs` | the paths that are left out |
+//! | `pass.rs` | compares the directory with the index, and detects a file that changes meanwhile |
+//! | `index.rs` | knows what the journal has, and follows the directory's methods |
+//! | `tables.rs` | the records for names and attributes |
 //! | `blocks.rs` | finds the changed blocks of one file |
-//! | `attributes.rs` | saves directories and permissions |
 
-mod attributes;
 mod blocks;
+mod excludes;
 mod index;
-mod tree;
+mod listing;
+mod pass;
+mod tables;
 
 use std::{
     path::PathBuf,
@@ -19,21 +25,36 @@ use std::{
         Arc, MutexGuard,
         atomic::{AtomicBool, Ordering},
     },
+    time::Duration,
 };
 
 pub(in crate::client) use self::{
-    attributes::{FILE as ATTRIBUTES_FILE, apply as apply_attributes},
-    tree::{Excludes, refuse_foreign},
+    excludes::Excludes,
+    listing::{refuse_foreign, refuse_read_only},
 };
 use super::JournaledDir;
 use crate::{
-    client::ClientError,
+    client::{
+        ClientError,
+        retry::Backoff,
+        volume::format::{JOB_VOLUME, OLD_ATTRIBUTES_FILE},
+    },
     codec::ops::{Op, SCANNED_TAG},
     domain::JournalKind,
-    env::{sync::Mutex, task},
+    env::{
+        sync::Mutex,
+        task,
+        time::{self, Instant},
+    },
 };
-use index::Context;
 pub(super) use index::Index;
+use pass::Context;
+
+/// A scan looks again while files change: at least so often, and for so long.
+const ATTEMPTS_MIN: u32 = 3;
+const LOOK_AGAIN_FOR: Duration = Duration::from_secs(10);
+/// The pauses grow, because each attempt sends what has changed.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(5), Duration::from_secs(1));
 
 #[derive(Debug, thiserror::Error)]
 pub(in crate::client) enum ScanError {
@@ -43,7 +64,7 @@ pub(in crate::client) enum ScanError {
     Client(#[from] ClientError),
 }
 
-/// Has no index while the scan is off. A scan holds the lock, so the directory's methods wait for it.
+/// Has an index if the worker is a job's. A scan holds the lock, so the directory's methods wait for it.
 #[derive(Debug, Default)]
 pub(super) struct Scanner(Arc<Mutex<Option<Index>>>);
 
@@ -71,34 +92,46 @@ impl Drop for CancelOnDrop {
 }
 
 impl JournaledDir {
-    /// Turns the scan on. The directory must be as a restore has left it, after
-    /// [`apply_attributes`] has returned these `attributes`.
-    pub(in crate::client) async fn begin_scans(
+    /// Reads a directory that a restore has just made. Without `excludes`, the scan stays off.
+    ///
+    /// If the journal has the files under their own names, as before release 0.7.0, they are moved
+    /// into a volume.
+    pub(in crate::client) async fn begin_volume(
         &self,
-        excludes: Excludes,
-        attributes: Vec<u8>,
+        excludes: Option<Excludes>,
     ) -> Result<(), ClientError> {
-        self.local().next_tag = SCANNED_TAG;
-        let ops = self
-            .identity
-            .journals
-            .iter()
-            .filter(|(_, kind)| **kind == JournalKind::Ops);
+        let (restored_end, old_files) = {
+            let mut local = self.local();
+            if excludes.is_some() {
+                local.next_tag = SCANNED_TAG;
+            }
+            (local.journal.length(), local.forget_files().paths())
+        };
+        let journals = self.identity.journals.iter();
+        let ops = journals.filter(|(_, kind)| **kind == JournalKind::Ops);
         let place = (
             self.directory.clone(),
             ops.map(|(name, _)| name.clone()).collect(),
         );
+
+        let (local, makes_room) = (self.local.clone(), self.makes_room.clone());
         let begun = self.with_index(move |index, context| {
-            // The journal has these files already.
-            let context = Context {
-                append: &|_| Ok(()),
-                ..*context
-            };
-            *index = Some(Index::of_restored(
-                place,
-                (excludes, &attributes),
-                &context,
-            )?);
+            let index = index.insert(Index::open(place, excludes)?);
+            index.read_restored(context)?;
+            if index.tables.is_complete() {
+                return Ok(());
+            }
+
+            index.tables.complete(context.append)?;
+            let mut removals = old_files.into_iter().map(|path| Op::Remove { path });
+            removals.try_for_each(context.append)?;
+            // Release 0.6.0 would resume without any of the files. It refuses this list instead.
+            (context.append)(Op::WriteV {
+                offset: 0,
+                path: OLD_ATTRIBUTES_FILE.into(),
+                data: JOB_VOLUME.into(),
+            })?;
+            makes_room.replace_files(local.lock().journal.length());
             Ok(())
         });
         begun.await.map_err(|error| match error {
@@ -108,20 +141,37 @@ impl JournaledDir {
                 changed.to_string(),
                 "stop the process that writes that file, and then resume again",
             ),
-        })
+        })?;
+        self.note_saved(restored_end);
+        Ok(())
     }
 
-    /// Appends all changes that were made without this type's methods, unless the scan is off.
+    /// Appends all changes that the journal lacks. Waits for a while for files that keep changing.
     ///
     /// # Errors
-    /// A path cannot be saved, or has changed during the call. The journal may then end with a torn
-    /// copy, so no checkpoint may follow before a call succeeds.
+    /// A path cannot be saved, or is still changing. The journal may then end with a torn copy, so no
+    /// checkpoint may follow before a call succeeds.
     pub(in crate::client) async fn scan(&self) -> Result<(), ScanError> {
-        if let Some(failure) = self.handle.failure() {
-            return Err(failure.into());
+        let (began, mut backoff) = (Instant::now(), Backoff::new(PAUSES.0, PAUSES.1));
+        for attempt in 1.. {
+            if let Some(failure) = self.handle.failure() {
+                return Err(failure.into());
+            }
+            let saved = self.with_index(|index, context| match index {
+                Some(index) => index.save(context),
+                None => Ok(()),
+            });
+            match saved.await {
+                Err(ScanError::Changed(_))
+                    if attempt < ATTEMPTS_MIN || began.elapsed() < LOOK_AGAIN_FOR =>
+                {
+                    time::sleep(backoff.pause()).await;
+                }
+                Err(error) => return Err(error),
+                Ok(()) => break,
+            }
         }
-        self.with_index(|index, context| index.as_mut().map_or(Ok(()), |it| it.save(context)))
-            .await
+        Ok(())
     }
 
     async fn with_index(
@@ -129,7 +179,7 @@ impl JournaledDir {
         work: impl FnOnce(&mut Option<Index>, &Context<'_>) -> Result<(), ScanError> + Send + 'static,
     ) -> Result<(), ScanError> {
         let (index, local) = (self.scanner.0.clone(), self.local.clone());
-        let (names, announce) = (self.names.clone(), self.mirror.announcer());
+        let (names, announce) = (self.raw_journals.clone(), self.mirror.announcer());
         let cancel = CancelOnDrop::default();
         let flag = cancel.0.clone();
 
@@ -139,19 +189,19 @@ impl JournaledDir {
                 return Ok(());
             }
 
-            let append = |op: Op| {
-                if let Op::Remove { path } = &op {
-                    names.lock().note_removed(path);
-                }
-                local.lock().append_applied(op).map(&announce)
-            };
-            let journals = names.lock().raw_journals.clone();
+            let journals = names.lock().clone();
             let context = Context {
                 journals: &journals,
                 is_cancelled: &is_cancelled,
-                append: &append,
+                append: &|op| local.lock().append_applied(op).map(&announce),
             };
-            work(&mut index, &context)
+            let done = work(&mut index, &context);
+            if let Some(sizes) = index.as_mut().map(Index::take_sizes) {
+                let mut local = local.lock();
+                local.files_bytes = Some(sizes.bytes);
+                local.note_freed(sizes.freed_bytes);
+            }
+            done
         })
         .await
     }

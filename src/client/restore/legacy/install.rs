@@ -1,7 +1,7 @@
 //! Installs a restored legacy worker into a directory that it shares with other workers: file by file, without touching theirs.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeSet, HashSet},
     ffi::OsString,
     io,
     os::unix::ffi::OsStrExt,
@@ -192,7 +192,7 @@ impl SharedDir {
         let like = existing.first().map(|name| self.directory.join(name));
         let owner = Owner::of(like.as_ref().unwrap_or(&self.directory))?;
         for new in [&files, &journals] {
-            make_private(new, &self.directory)?;
+            make_private(new, &self.directory, &HashSet::new())?;
             owner.give_tree(new, false)?;
         }
         for name in &existing {

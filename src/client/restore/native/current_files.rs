@@ -24,8 +24,7 @@ use crate::{
     pb::{self, file_part::Content},
 };
 
-/// Asks for all files at a position. Returns the first answer too, or `None` if the servers refuse,
-/// as those before 0.6.0 do.
+/// Asks for all files at a position. Returns the first answer too, or `None` if the servers refuse.
 async fn ask<'a>(
     client: &'a Client,
     journal: &JournalRef,
@@ -105,35 +104,27 @@ impl Native {
             return Ok(None);
         };
         let journal = restore.options.worker.journal(name.clone());
-        let Some((mut reader, first)) = ask(restore.client, &journal, tail).await? else {
+        let end = (&journal, tail);
+        #[cfg(not(sim))]
+        if !self.only.is_empty() {
+            let members = Box::pin(self.fetch_paths(restore, staging, end)).await?;
+            return Ok(members.map(|it| Replayed {
+                fetched: [(name, it)].into(),
+                ..Replayed::default()
+            }));
+        }
+
+        #[cfg(not(sim))]
+        let is_resynced = Box::pin(self.resync(restore, staging, end)).await?;
+        #[cfg(sim)]
+        let is_resynced = false;
+        let made = match is_resynced {
+            true => Some(MadeFiles::default()),
+            false => Box::pin(fetch_all(restore.client, staging, taken, end)).await?,
+        };
+        let Some(made) = made else {
             return Ok(None);
         };
-
-        clear(staging).await?;
-        let mut files = Files::new(staging, taken);
-        let mut answer = Some(first);
-        while let Some(Answer::Parts(parts)) = answer {
-            let is_applied;
-            (files, is_applied) = task::blocking(move || {
-                let is_applied = files.apply(parts);
-                (files, is_applied)
-            })
-            .await;
-            answer = match is_applied? {
-                true => next(&mut reader).await?,
-                false => None,
-            };
-        }
-
-        // A replay reports refused paths, and cuts a torn record off.
-        if !matches!(answer, Some(Answer::End(position)) if position == tail) {
-            drop(files);
-            return clear(staging).await.map(|()| None);
-        }
-        let Files { replayer, made, .. } = files;
-        let finished = task::blocking(move || replayer.finish_unsynced()).await;
-        finished.map_err(|error| replay_error(&staging.files(), error))?;
-
         let replayed = Replayed {
             files: made.count(),
             fetched: sources.fetch(restore, staging, &raw).await?,
@@ -148,7 +139,44 @@ impl Native {
     }
 }
 
-async fn clear(staging: &Staging) -> Result<(), ClientError> {
+async fn fetch_all(
+    client: &Client,
+    staging: &Staging,
+    taken: &TakenOver,
+    (journal, tail): (&JournalRef, Offset),
+) -> Result<Option<MadeFiles>, ClientError> {
+    let Some((mut reader, first)) = ask(client, journal, tail).await? else {
+        return Ok(None);
+    };
+
+    clear(staging).await?;
+    let mut files = Files::new(staging, taken);
+    let mut answer = Some(first);
+    while let Some(Answer::Parts(parts)) = answer {
+        let is_applied;
+        (files, is_applied) = task::blocking(move || {
+            let is_applied = files.apply(parts);
+            (files, is_applied)
+        })
+        .await;
+        answer = match is_applied? {
+            true => next(&mut reader).await?,
+            false => None,
+        };
+    }
+
+    // A replay reports refused paths, and cuts a torn record off.
+    if !matches!(answer, Some(Answer::End(position)) if position == tail) {
+        drop(files);
+        return clear(staging).await.map(|()| None);
+    }
+    let Files { replayer, made, .. } = files;
+    let finished = task::blocking(move || replayer.finish_unsynced()).await;
+    finished.map_err(|error| replay_error(&staging.files(), error))?;
+    Ok(Some(made))
+}
+
+pub(super) async fn clear(staging: &Staging) -> Result<(), ClientError> {
     let staging = staging.clone();
     task::blocking(move || staging.clear()).await
 }
@@ -166,10 +194,14 @@ struct Files {
 impl Files {
     fn new(staging: &Staging, taken: &TakenOver) -> Self {
         let map = PathMap::new(staging.files());
+        let reserved = taken
+            .journals
+            .iter()
+            .filter(|(_, it)| super::claims_its_name(it));
         Self {
             replayer: Replayer::into_new_files(map.clone()),
             map,
-            journals: taken.journals.keys().cloned().collect(),
+            journals: reserved.map(|(name, _)| name.clone()).collect(),
             made: MadeFiles::default(),
             _staging: staging.clone(),
         }

@@ -10,6 +10,9 @@
 //! ```
 //!
 //! Each step is durable before the next one. Whatever ends a restore between 2 and 6, [`undo`] puts the old content back.
+//!
+//! A resume reuses the old files, so it makes the first four steps before it fetches anything, and [gives them up](give_up). They
+//! never come back then, and the next resume finds them where they are.
 
 use std::{
     ffi::OsString,
@@ -22,7 +25,7 @@ use crate::{
     client::{
         ClientError, IDENTITY_FILE, WorkerIdentity,
         files::sync_dir,
-        identity::{LOCK_FILE, is_identity_name, is_lock_name, is_marked, mark},
+        identity::{LOCK_FILE, Provenance, is_identity_name, is_lock_name, is_marked, mark},
         volume::format::copy_xattrs,
     },
     env::fs,
@@ -30,6 +33,8 @@ use crate::{
 
 const REPLACING: &str = ".dos-replacing";
 const REPLACED: &str = ".dos-replaced";
+/// In the old content, once that may be a mixture of two states.
+const GIVEN_UP: &str = ".dos-given-up";
 /// The beginning of the names of staging directories.
 pub(super) const STAGING: &str = ".dos-restoring-";
 /// Every new ext4 volume has this directory, which belongs to the file system.
@@ -50,6 +55,27 @@ pub(super) fn content(directory: &Path, stays: bool) -> Result<Vec<OsString>, Cl
         }
     }
     Ok(names)
+}
+
+/// Where a directory has its identity and its files, even if a restore into it was interrupted.
+pub(in crate::client) fn old_content_of(directory: &Path) -> Result<PathBuf, ClientError> {
+    if !is_marked(directory)? {
+        return Ok(directory.to_owned());
+    }
+    let replaced = directory.join(REPLACED);
+    Ok(match exists(&replaced)? {
+        true => replaced,
+        false => directory.join(REPLACING),
+    })
+}
+
+/// Moves the content out of other programs' reach, so that the caller may change its files. Returns where it is.
+pub(super) fn give_up(directory: &Path) -> Result<PathBuf, ClientError> {
+    put_away(directory)?;
+    let replaced = directory.join(REPLACED);
+    let note = replaced.join(GIVEN_UP);
+    fs::open_or_create(&note).map_err(|e| ClientError::local("create", note, e))?;
+    sync(&replaced).map(|()| replaced)
 }
 
 /// The names in a directory, without those of restores and file systems.
@@ -101,6 +127,9 @@ pub(super) fn undo(directory: &Path) -> Result<(), ClientError> {
             remove(&directory.join(name))?;
         }
         sync(directory)?;
+        if exists(&replaced.join(GIVEN_UP))? {
+            return Ok(());
+        }
         rename(&replaced, &replacing)?;
         sync(directory)?;
     }
@@ -135,11 +164,14 @@ pub(super) fn clean(directory: &Path) -> Result<Vec<PathBuf>, ClientError> {
 
 fn put_away(directory: &Path) -> Result<(), ClientError> {
     let (replacing, replaced) = (directory.join(REPLACING), directory.join(REPLACED));
+    if is_marked(directory)? && exists(&replaced)? {
+        return Ok(());
+    }
     clean(directory)?;
     let made = fs::create_dir(&replacing).and_then(|()| fs::make_private(&replacing));
     made.map_err(|e| ClientError::local("create", &replacing, e))?;
     if let Some(identity) = WorkerIdentity::read(directory)? {
-        identity.write(&replacing)?;
+        identity.write_with(&replacing, &Provenance::read(directory)?)?;
     }
     sync(directory)?;
     mark(directory)?;
@@ -200,7 +232,7 @@ fn sync(directory: &Path) -> Result<(), ClientError> {
 }
 
 /// Removes a file, or a directory with its content.
-fn remove(path: &Path) -> Result<(), ClientError> {
+pub(super) fn remove(path: &Path) -> Result<(), ClientError> {
     let removed = fs::symlink_metadata(path).and_then(|found| match found.is_dir() {
         true => fs::remove_tree(path),
         false => fs::remove_file(path),

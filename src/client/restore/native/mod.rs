@@ -2,6 +2,10 @@
 
 pub(super) mod current_files;
 mod in_place;
+mod job_files;
+#[cfg(not(sim))]
+mod job_parts;
+mod old_attributes;
 pub(super) mod replay;
 pub(super) mod target;
 
@@ -13,7 +17,8 @@ use tokio::sync::watch;
 use super::{
     folds::Folds,
     listed::Listed,
-    options::{Restore, RestoreOptions, RestorePhase, watching},
+    options::{Restore, RestoreOptions, RestorePhase, Resume, watching},
+    pipeline::Sources,
     report::{RefusalReason, RefusedPath, Replayed},
     segmented::Segmented,
     staging::Staging,
@@ -25,10 +30,17 @@ use crate::{
         identity::{self, Provenance},
         local_journal::{Beginning, Segments},
     },
-    domain::{JournalName, Offset, TakenOver, journal::is_fold_copy},
-    env::task,
+    domain::{JournalId, JournalKind, JournalName, Offset, TakenOver, journal::is_fold_copy},
+    env::{fs, task},
 };
-use target::TargetDir;
+pub(in crate::client) use in_place::old_content_of;
+pub(super) use job_files::{has_no_paths, has_volume};
+use target::{Modes, TargetDir};
+
+/// Whether no file may have a journal's name.
+fn claims_its_name((_, kind, tail): &(JournalId, JournalKind, Offset)) -> bool {
+    *kind == JournalKind::Ops || *tail > Offset::ZERO
+}
 
 /// A worker with a directory for itself, which is to be restored.
 #[derive(Debug)]
@@ -40,6 +52,8 @@ pub(crate) struct Native {
     begin: Option<(JournalName, Beginning)>,
     /// Set for a copy, which gets no identity: the journals that it leaves out, because they only made its files.
     plain: Option<Segmented>,
+    /// The paths that a copy is limited to, if any.
+    pub(super) only: Vec<PathBuf>,
 }
 
 impl Native {
@@ -53,11 +67,17 @@ impl Native {
             reserved: Vec::new(),
             begin: None,
             plain,
+            only: Vec::new(),
         })
     }
 
     /// Removes journals from the takeover's list that cannot be restored.
     pub(super) fn retain_restorable(&mut self, taken: &mut TakenOver) {
+        if !self.only.is_empty() {
+            taken
+                .journals
+                .retain(|_, (_, kind, _)| *kind == JournalKind::Ops);
+        }
         let is_reserved = |name: &JournalName| identity::is_own_name(name.as_str().as_bytes());
         self.refuse(taken, is_reserved, &RefusalReason::ReservedJournal);
     }
@@ -82,6 +102,33 @@ impl Native {
                 records: 0,
             })
             .collect();
+    }
+
+    /// As [`Strategy::make`](super::strategy::Strategy::make), in the cheapest way that works.
+    pub(super) async fn make(
+        &mut self,
+        restore: &Restore<'_>,
+        sources: &Sources,
+        staging: &Staging,
+        taken: &mut TakenOver,
+    ) -> Result<Option<Replayed>, ClientError> {
+        let mut made = None;
+        if restore.skips_history || !self.only.is_empty() {
+            made = Box::pin(self.fetch_current_files(restore, sources, staging, taken)).await?;
+        }
+        if made.is_none() {
+            let fetched = sources.fetch(restore, staging, taken).await?;
+            let replayed = self.replay(restore, staging, taken, &sources.folds, None);
+            made = replayed.await?.map(|it| Replayed { fetched, ..it });
+        }
+
+        if let Some(made) = &mut made {
+            let (files, only) = (staging.files(), self.only.clone());
+            let options = restore.options.clone();
+            let counted = task::blocking(move || job_files::count(&files, &options, &only));
+            made.files = counted.await?.unwrap_or(made.files);
+        }
+        Ok(made)
     }
 
     /// Replays the journals, and cuts torn ends off. Returns `None` after it has cut off a group without an end: the files have a part
@@ -143,13 +190,25 @@ impl Native {
     /// Makes the files what the directory is to be.
     pub(super) fn complete(
         &self,
-        options: &RestoreOptions,
+        (options, resume): (&RestoreOptions, Option<Resume>),
         staging: &Staging,
         taken: &TakenOver,
         provenance: &Provenance,
     ) -> Result<(), ClientError> {
         let files = staging.files();
+        let is_scanned = resume.is_some_and(|it| it.scans);
+        let has_top = has_volume(&files);
+        let names = job_files::unpack(&files, &self.only, is_scanned)?;
+
+        // A rollback has emptied such a journal, or the worker had removed it. The file has its name now.
+        let mut taken = taken.clone();
+        taken.journals.retain(|name, journal| {
+            claims_its_name(journal) || fs::symlink_metadata(files.join(name.as_str())).is_err()
+        });
+        let taken = &taken;
+
         if let Some(left_out) = &self.plain {
+            job_files::remove_own(&files)?;
             for name in taken.journals.keys().filter(|it| !left_out.contains(*it)) {
                 Segments::move_unsynced(name, &staging.journals(), &files)
                     .map_err(|e| ClientError::local("move", staging.journal(name), e))?;
@@ -157,7 +216,7 @@ impl Native {
         } else {
             self.add_journals(options, staging, taken, provenance, None)?;
         }
-        self.target.give(&files, false)
+        self.target.give(&files, Modes::Of { names, has_top })
     }
 
     /// Makes the files a directory that a worker can open. With `in_use`, they need no sync.

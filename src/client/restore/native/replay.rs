@@ -205,7 +205,11 @@ impl OneJournal<'_> {
     fn apply(&mut self, offset: u64, record: &OpRecord) -> Result<(), ClientError> {
         let path = record.op.path();
         let is_known = self.known.contains(path);
-        if !is_known && identity::is_reserved(self.map, path, self.reserved.keys()) {
+        let reserved = self
+            .reserved
+            .iter()
+            .filter(|(_, it)| super::claims_its_name(it));
+        if !is_known && identity::is_reserved(self.map, path, reserved.map(|(name, _)| name)) {
             self.refuse(path, offset, RefusalReason::Reserved);
             return Ok(());
         }

@@ -14,6 +14,7 @@
 //! stays, and its content is replaced ([`in_place`]). Then the staging directory is inside it.
 
 use std::{
+    collections::HashSet,
     ffi::OsString,
     io,
     os::unix::{ffi::OsStrExt, fs::MetadataExt},
@@ -41,6 +42,18 @@ use crate::{
     domain::{Epoch, WorkerRef},
     env::fs,
 };
+
+/// Which of the restored files have groups and modes of their own.
+#[derive(Debug)]
+pub(in crate::client::restore) enum Modes {
+    /// All, with the top directory.
+    OfVolume,
+    /// These entries of the top directory with all below them, and maybe that directory itself.
+    Of {
+        names: HashSet<OsString>,
+        has_top: bool,
+    },
+}
 
 /// The target directory of a restore.
 #[derive(Debug)]
@@ -175,34 +188,42 @@ impl TargetDir {
         }
     }
 
-    /// Gives the new content to the owner of the directory, or of the one around it, and opens it no wider than it was. Only a
-    /// volume's files have their own groups and modes.
+    /// Gives the new content to the owner of the directory, or of the one around it, and opens it no wider than it was.
     pub(in crate::client::restore) fn give(
         &self,
         files: &Path,
-        is_volume: bool,
+        modes: Modes,
     ) -> Result<(), ClientError> {
-        if !is_volume {
-            make_private(files, &self.directory)?;
-        }
+        let is_volume = matches!(modes, Modes::OfVolume);
+        let (has_top, keeps_groups) = match modes {
+            Modes::OfVolume => (true, true),
+            Modes::Of { names, has_top } => {
+                make_private(files, &self.directory, &names)?;
+                (has_top, !names.is_empty())
+            }
+        };
         if !self.is_there()? {
-            return Owner::of(&self.parent)?.give_tree(files, is_volume);
+            return Owner::of(&self.parent)?.give_tree(files, keeps_groups);
         }
         let root = fs::metadata(files).map_err(|e| ClientError::local("inspect", files, e))?;
         let owner = Owner::of(&self.directory)?;
         owner.give(files)?;
-        owner.give_tree(files, is_volume)?;
+        owner.give_tree(files, keeps_groups)?;
         if !self.stays {
             owner.give_group(files)?;
         }
         give_permissions(&self.directory, files, is_volume)?;
 
-        if is_volume {
+        if has_top {
             let directory = if self.stays { &self.directory } else { files };
             format::close_like(directory, files, (root.mode(), root.gid()))
                 .map_err(|e| ClientError::local("change the mode of", directory, e))?;
         }
         Ok(())
+    }
+
+    pub(super) fn directory(&self) -> &Path {
+        &self.directory
     }
 
     /// Makes `files`, which is durable, the new content. Returns what could not be removed of the old one.
@@ -337,7 +358,7 @@ impl TargetDir {
     fn content(&mut self, at: &Path) -> Result<Vec<OsString>, ClientError> {
         let content = in_place::content(at, self.stays)?;
         // Check this before `force` is suggested.
-        let is_own = match WorkerIdentity::read(&format::home_in(at)) {
+        let is_own = match WorkerIdentity::read(&format::home_in(&in_place::old_content_of(at)?)) {
             Ok(Some(found)) if found.worker == self.worker => true,
             Ok(Some(found)) => {
                 let why = format!("it is the directory of worker {}", found.worker);
@@ -346,9 +367,7 @@ impl TargetDir {
                     "choose another directory, or remove this one yourself",
                 ));
             }
-            Ok(None) => false,
-            // Only a look finds one: the next restore puts its old content back.
-            Err(_) if is_marked(at)? => true,
+            Ok(None) => is_marked(at)?,
             Err(error) => return Err(error),
         };
         self.check_inhabitants(at, is_own || content.is_empty())?;
@@ -356,7 +375,9 @@ impl TargetDir {
             self.check_foreign_journals(&content)?;
             self.check_not_in_service(at, &content)?;
         }
+        // Content that an interrupted restore has moved away could be moved.
         if self.stays
+            && !is_marked(at)?
             && let Some(fixed) = content
                 .iter()
                 .find(|name| !fs::may_replace(&at.join(name)).unwrap_or_default())

@@ -10,7 +10,10 @@ use crate::{
         ClientError,
         restore::{
             listed::Listed,
-            native::{replay, target::TargetDir},
+            native::{
+                replay,
+                target::{Modes, TargetDir},
+            },
             options::RestoreOptions,
             owner::Created,
             refusal,
@@ -91,7 +94,7 @@ impl VolumeReplay {
     pub(crate) async fn finish(self, only: Vec<PathBuf>) -> Result<u64, ClientError> {
         task::blocking(move || {
             let (count, files) = (super::export(&self.staging, &only)?, self.staging.files());
-            self.target.give(&files, true)?;
+            self.target.give(&files, Modes::OfVolume)?;
             self.staging.sync()?;
             self.target.put_in_place(&files, Epoch(0), true)?;
             self.created.keep();

@@ -12,7 +12,7 @@ pub(super) mod stream;
 use std::{io::ErrorKind, path::PathBuf};
 
 use super::{
-    native::Native,
+    native::{Native, target::Modes},
     options::Restore,
     pipeline::Sources,
     report::{RefusalReason, Replayed},
@@ -31,8 +31,6 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct Volume {
     pub(crate) native: Native,
-    /// The paths that a copy is limited to, if any.
-    pub(super) only: Vec<PathBuf>,
 }
 
 impl Volume {
@@ -56,7 +54,7 @@ impl Volume {
             return Ok(None);
         };
         let volume = staging.files();
-        let only = self.only.clone();
+        let only = self.native.only.clone();
         let loaded = task::blocking(move || {
             Tree::load(&volume).map(|tree| tree.only(&only).map(|it| it.files()))
         });
@@ -86,16 +84,17 @@ impl Volume {
             tail: *tail,
         });
         #[cfg(not(sim))]
-        if let Some(source) = source.as_ref().filter(|_| !self.only.is_empty()) {
+        if let Some(source) = source.as_ref().filter(|_| !self.native.only.is_empty()) {
             staging.clear()?;
             let part = crate::client::volume::PartialCopy {
                 client: restore.client,
                 journal: &source.journal,
                 position: source.tail,
                 directory: staging.files(),
+                prefix: String::new(),
                 on_progress: restore.on_progress,
             };
-            if let Some(members) = Box::pin(part.fetch(&self.only)).await? {
+            if let Some(members) = Box::pin(part.fetch(&self.native.only)).await? {
                 return Ok(Some(Replayed {
                     fetched: [(format::journal_name(), members)].into(),
                     ..Replayed::default()
@@ -131,8 +130,8 @@ impl Volume {
     }
 
     pub(super) fn complete(&self, staging: &Staging) -> Result<(), ClientError> {
-        export(staging, &self.only)?;
-        self.native.target.give(&staging.files(), true)
+        export(staging, &self.native.only)?;
+        self.native.target.give(&staging.files(), Modes::OfVolume)
     }
 }
 

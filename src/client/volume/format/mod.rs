@@ -10,6 +10,8 @@
 //! Data never changes its path, so folds and restores need not know of renames. One write of a slot commits each change of the tree,
 //! so every prefix of the journal is a valid tree: of two equal names the higher sequence number counts, and an inode that nothing
 //! refers to does not exist.
+//!
+//! The journal of a job's worker has a volume too, below [`JOB_VOLUME`].
 
 pub(crate) mod acl;
 mod checksums;
@@ -24,7 +26,7 @@ use std::path::{Path, PathBuf};
 pub(crate) use checksums::TableChecksums;
 pub(crate) use export::read_data;
 pub(crate) use export::{Content, LOSSES, close_like, copy_permissions, copy_xattrs, export};
-pub(crate) use plain_xattrs::Dropped;
+pub(crate) use plain_xattrs::{Dropped, has_acl};
 pub(crate) use slots::Slot;
 pub(crate) use slots::body as slot_body;
 pub(crate) use slots::{Inode, Name};
@@ -44,6 +46,10 @@ pub(crate) const JOURNAL: &str = crate::domain::journal::VOLUME_JOURNAL;
 pub(crate) const RUN_DIR: &str = ".dos";
 /// The volume in that.
 pub(crate) const VOLUME_DIR: &str = "store";
+/// Where the journal of a job's worker has its volume. The worker's directory has only the tables there.
+pub(crate) const JOB_VOLUME: &str = ".dos-volume";
+/// What such a journal had instead before release 0.7.0, beside the files under their own names.
+pub(crate) const OLD_ATTRIBUTES_FILE: &str = ".dos-attributes";
 pub(crate) const DATA_DIR: &str = "data";
 pub(crate) const FORMAT_FILE: &str = crate::domain::journal::FORMAT_FILE;
 const FORMAT_BYTES_MAX: usize = 4096;

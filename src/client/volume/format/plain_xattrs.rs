@@ -176,7 +176,7 @@ pub(super) fn remove_inherited_acls(inode: &Inode, path: &Path) -> io::Result<()
     Ok(())
 }
 
-pub(super) fn has_acl(path: &Path, name: &[u8]) -> bool {
+pub(crate) fn has_acl(path: &Path, name: &[u8]) -> bool {
     lgetxattr(path, name, &mut [0_u8; 0]).is_ok()
 }
 
