@@ -140,7 +140,7 @@ impl Worker {
         stat.unwrap().stat.unwrap()
     }
 
-    async fn folds(&self) -> u64 {
+    pub(crate) async fn folds(&self) -> u64 {
         self.stat().await.folded.map_or(0, |folded| folded.count)
     }
 

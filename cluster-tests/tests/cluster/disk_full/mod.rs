@@ -324,8 +324,14 @@ async fn a_fold_that_has_begun_ends_on_disks_that_fill_meanwhile() {
     let mut worker = Worker::start(cluster.client_within(WITHIN), &place).await;
     worker.works_until_folds(1).await;
     worker.is_in_a_fold().await;
+
+    // The worker makes no further checkpoint, so the kept ones must yield.
+    let before = worker.folds().await;
     fill_up_to(&cluster, 180 * MIB).await;
-    worker.works_until_folds(1).await;
+    eventually("the fold ends", WITHIN, async || {
+        check(worker.folds().await > before, || "it waits".into())
+    })
+    .await;
     worker
         .is_restored(None, &cluster.dir().join("restored"))
         .await;
