@@ -13,7 +13,7 @@ use tokio::{
 
 use super::{
     budget::{Share, WINDOW_BYTES},
-    commands::to_reply,
+    commands::Refusal,
     connection::{Connection, Ended},
     metrics::StreamMeter,
     store::{self, Seen},
@@ -68,20 +68,20 @@ pub(super) async fn begin(
         let refused = |error| refusal(&journal, name.clone(), offset.clone(), &error);
         let seen = store::look(&client, &journal).await.map_err(refused)?;
         if let Some(reply) = conflict(seen, &name, &offset) {
-            return Err(reply);
+            return Err(reply.into());
         }
         // IMPORTANT: Wallaroo measures its own file only when it connects, and exits if ours is
         // longer. So a connection that has waited while another one appended must start over.
         if awaited.is_some_and(|size| size < seen.tail) {
             tracing::info!(%journal, "a legacy worker has waited for another writer, and must reconnect");
-            return Err(Reply::Locked(name.clone()));
+            return Err(Reply::Locked(name.clone()).into());
         }
         let is_set_aside = store::is_set_aside(&client, &journal.owner);
         if seen.tail > 0 && is_set_aside.await.map_err(refused)? {
             return Ok((seen, None));
         }
         let opened = store::open(&client, &journal, seen, WINDOW_BYTES).await;
-        Ok((seen, Some(opened.map_err(refused)?)))
+        Ok::<_, Refusal>((seen, Some(opened.map_err(refused)?)))
     };
     let (seen, stream) = match connection.held(opening).await? {
         Ok(opened) => opened,
@@ -142,16 +142,17 @@ fn conflict(seen: Seen, name: &Bytes, offset: &Number) -> Option<Reply> {
 }
 
 /// The reply to an append that the cluster refused, or did not carry out in time.
-fn refusal(journal: &JournalRef, name: Bytes, offset: Number, error: &ClientError) -> Reply {
+fn refusal(journal: &JournalRef, name: Bytes, offset: Number, error: &ClientError) -> Refusal {
     tracing::debug!(%journal, %error, "legacy append failed");
     match error.rejected() {
-        Some(Rejected::OpenedMeanwhile { .. }) => Reply::Locked(name),
+        Some(Rejected::OpenedMeanwhile { .. }) => Reply::Locked(name).into(),
         Some(Rejected::WrongOffset { tail, .. }) => Reply::WrongOffset {
             name,
             offset,
             eof: tail.0,
-        },
-        _ => to_reply(error),
+        }
+        .into(),
+        _ => error.into(),
     }
 }
 

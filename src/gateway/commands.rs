@@ -18,22 +18,35 @@ const DIRECTORY_BYTES: u64 = 4096;
 /// The error text when the cluster did not carry out a request in time.
 const NO_ANSWER: &str = "the cluster does not answer";
 
-/// Converts an error to a reply. A refusal by the cluster keeps its own text; any other error only says that there was no answer,
-/// because its text would name nodes.
-pub(super) fn to_reply(error: &ClientError) -> Reply {
-    if error.is_denied() {
-        return Reply::Error(error.to_string());
-    }
-    Reply::Error(
-        error
-            .rejected()
-            .map_or_else(|| NO_ANSWER.to_owned(), ToString::to_string),
-    )
+/// A reply after which the protocol closes the connection.
+#[derive(Debug)]
+pub(super) struct Refusal {
+    pub(super) reply: Reply,
+    /// Whether the cluster did not answer.
+    pub(super) is_unanswered: bool,
 }
 
-/// Whether the reply says that the cluster did not answer.
-pub(super) fn is_no_answer(reply: &Reply) -> bool {
-    matches!(reply, Reply::Error(why) if why == NO_ANSWER)
+impl From<Reply> for Refusal {
+    fn from(reply: Reply) -> Self {
+        Self {
+            reply,
+            is_unanswered: false,
+        }
+    }
+}
+
+/// A refusal by the cluster keeps its own text; any other error only says that there was no answer, because its text would name nodes.
+impl From<&ClientError> for Refusal {
+    fn from(error: &ClientError) -> Self {
+        match error.rejected() {
+            _ if error.is_denied() => Reply::Error(error.to_string()).into(),
+            Some(rejected) => Reply::Error(rejected.to_string()).into(),
+            None => Self {
+                reply: Reply::Error(NO_ANSWER.into()),
+                is_unanswered: true,
+            },
+        }
+    }
 }
 
 /// Handles `l`: lists the files of the directory, or at the root the workers. Closes the connection if the directory's name is
@@ -82,7 +95,7 @@ pub(super) async fn sync(connection: &mut Connection, name: &Bytes) -> Result<()
         Ok(tail) => connection.reply(&Reply::Synced(tail)).await,
         Err(error) => {
             tracing::debug!(%journal, %error, "legacy sync failed");
-            Err(connection.refuse(to_reply(&error)).await)
+            Err(connection.refuse(&error).await)
         }
     }
 }

@@ -212,7 +212,11 @@ impl Connection {
     }
 
     /// Sends an error after which the protocol closes the connection.
-    pub(super) async fn refuse(&mut self, reply: Reply) -> Ended {
+    pub(super) async fn refuse(&mut self, refusal: impl Into<commands::Refusal>) -> Ended {
+        let commands::Refusal {
+            reply,
+            is_unanswered,
+        } = refusal.into();
         if let Err(ended) = self.reply(&reply).await {
             return ended;
         }
@@ -224,7 +228,7 @@ impl Connection {
             Ok::<_, io::Error>(())
         });
         let _ = drained.await;
-        if commands::is_no_answer(&reply) {
+        if is_unanswered {
             return Ended::Unanswered(format!("{reply:?}"));
         }
         Ended::Refused(format!("{reply:?}"))
