@@ -6,12 +6,12 @@ use std::{
 };
 
 use clap::Args;
-use indicatif::HumanBytes;
 use serde::Serialize;
 
 use super::confirm::confirm;
 use crate::{
     console::{Column, Context, Exit, Failure, Progress, cannot, fields, moment, table},
+    domain::ByteSize,
     env::fs,
     node::recover::{RecoverError, StoppedNode},
     storage::StorageError,
@@ -233,7 +233,7 @@ fn text(plan: &Plan) -> String {
         ("written", moment(survivor.written_at_unix_ms)),
         ("workers", plan.workers.to_string()),
         ("journals", plan.journals.to_string()),
-        ("bytes", HumanBytes(plan.bytes).to_string()),
+        ("bytes", ByteSize(plan.bytes).to_string()),
         ("checkpoints", plan.checkpoints.to_string()),
     ]);
     let compared = match plan.compared.as_slice() {

@@ -70,7 +70,7 @@ def versions(*hosts: Machine) -> None:
     for version in range(4):
         sh(f"echo {version} >shop/version; echo V{version}=1 >>shop.env")
         said = expect(deploy(f"{COPY} {check} -- {{app}}/app", HOSTS), 0)
-        assert ("sent 1 file, 0.1 MB" in said) == (version > 0)
+        assert ("sent 1 file," in said) == (version > 0)
     for it in hosts:
         assert sorted(it.sh("cat /opt/dos-cluster/*/*/version").split()) == ["1", "2", "3"]
         assert it.sh("stat -c '%U %a' /etc/dos-cluster/workers/*.secrets/*") == 3 * "shop 600\n"

@@ -20,9 +20,9 @@ def play() -> None:
 
     say("a failed first deploy leaves its upload")
     sh("head -c 9000000 /dev/urandom >shop/large")
-    expect(deploy("--copy shop -- false"), 1, "9.1 MB")
+    expect(deploy("--copy shop -- false"), 1, ", 8.5")
     sh("echo 1 >shop/version")
-    expect(DEPLOY, 0, "sent 1 file, 0.1 MB")
+    expect(DEPLOY, 0, "sent 1 file,")
     expect(ROLLBACK, 4, "no version before")
 
     failed_deploy()

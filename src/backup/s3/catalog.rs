@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use indicatif::HumanBytes;
 
 use super::{
     TRANSFERS_MAX,
@@ -12,6 +11,7 @@ use super::{
     stored::{Hash, Stored},
 };
 use crate::console::{Context, Exit, Failure};
+use crate::domain::ByteSize;
 
 /// What is known of a backup, from worst to best.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -180,7 +180,7 @@ pub(crate) async fn require_one_cluster(bucket: &Bucket) -> Result<(), Failure> 
         newest.len()
     );
     let choices = newest.iter().map(|Stored { name, manifest, .. }| {
-        let (cluster, size) = (manifest.cluster, HumanBytes(manifest.bytes()));
+        let (cluster, size) = (manifest.cluster, ByteSize(manifest.bytes()));
         format!("--backup {name}, the newest of cluster {cluster} ({size})")
     });
     Err(choices.fold(Failure::refused(message), Failure::try_next))

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 
-use indicatif::HumanBytes;
 use serde::Serialize;
 
 use super::{
@@ -16,7 +15,7 @@ use crate::{
         workers::{self, WorkerRow},
     },
     console::{Column, Context, Failure, Progress, counted, fields, or_dash, table},
-    domain::{ClusterId, WorkerRef},
+    domain::{ByteSize, ClusterId, WorkerRef},
     volume::history::{When, cut_warning, exact_time},
 };
 
@@ -160,7 +159,7 @@ impl Commands<'_> {
         self.context.output.show(&summary, |it| {
             let mut shown = vec![
                 ("archive", it.archive.clone()),
-                ("downloaded", HumanBytes(it.downloaded_bytes).to_string()),
+                ("downloaded", ByteSize(it.downloaded_bytes).to_string()),
             ];
             shown.extend(it.restored.iter().flat_map(Restored::fields));
             let columns: &[Column<WorkerRow>] = &[

@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use indicatif::HumanBytes;
-
 use super::{archive::Commands, summary};
 use crate::{
     backup::{
@@ -11,6 +9,7 @@ use crate::{
         s3::{self, Bucket, Keep},
     },
     console::{Column, Context, Failure, counted, moment, table},
+    domain::ByteSize,
 };
 
 /// The period of which `prune` keeps every state by default.
@@ -53,7 +52,7 @@ impl Commands<'_> {
             ("and before", |it| {
                 counted(it.kept_unix_ms.len() as u64, "state")
             }),
-            ("frees", |it| HumanBytes(it.freed_bytes).to_string()),
+            ("frees", |it| ByteSize(it.freed_bytes).to_string()),
             ("cluster", |it| it.cluster_id.clone()),
         ];
         let output = &self.context.output;
@@ -67,7 +66,7 @@ impl Commands<'_> {
             );
             lines.dedup();
             let verb = if dry_run { "would remove" } else { "removed" };
-            lines.push(format!("{verb} {}", HumanBytes(pruned.freed_bytes)));
+            lines.push(format!("{verb} {}", ByteSize(pruned.freed_bytes)));
             lines.join("\n")
         })?;
         let last = pruned.failures.pop();

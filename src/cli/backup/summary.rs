@@ -2,7 +2,6 @@
 
 use std::path::Path;
 
-use indicatif::HumanBytes;
 use serde::Serialize;
 
 use crate::{
@@ -12,7 +11,7 @@ use crate::{
         workers::WorkerRow,
     },
     console::{Column, Context, Exit, Failure, counted, fields, moment, or_dash, table},
-    domain::{ClusterId, NodeId},
+    domain::{ByteSize, ClusterId, NodeId},
     node::backup::OldCluster,
     volume::history::exact_time,
 };
@@ -149,7 +148,7 @@ impl Summary {
     }
 
     fn text(&self) -> String {
-        let size = format!("{} in {} files", HumanBytes(self.bytes), self.files);
+        let size = format!("{} in {} files", ByteSize(self.bytes), self.files);
         let mut shown = vec![
             ("backup", self.directory.clone()),
             ("cluster", self.cluster_id.clone()),
@@ -162,7 +161,7 @@ impl Summary {
             shown.insert(1, ("name", name.clone()));
         }
         if let Some(bytes) = self.uploaded_bytes {
-            shown.push(("uploaded", HumanBytes(bytes).to_string()));
+            shown.push(("uploaded", ByteSize(bytes).to_string()));
         }
         let columns: &[Column<WorkerRow>] = &[
             ("worker", |row| row.worker.clone()),
@@ -215,7 +214,7 @@ pub(super) async fn list(context: &Context, bucket: &Bucket) -> Result<(), Failu
     let columns: &[Column<Row>] = &[
         ("name", |row| row.name.clone()),
         ("made", |row| moment(row.made_at_unix_ms)),
-        ("size", |row| HumanBytes(row.bytes).to_string()),
+        ("size", |row| ByteSize(row.bytes).to_string()),
         ("condition", |row| row.condition.to_owned()),
         ("member", |row| row.member.clone()),
         ("cluster", |row| row.cluster_id.clone()),
@@ -265,7 +264,7 @@ pub(super) fn show_pruned(
                 "removed"
             },
             counted(removed as u64, "backup"),
-            HumanBytes(pruned.freed_bytes)
+            ByteSize(pruned.freed_bytes)
         )
     })?;
     let checked = [Condition::Verified, Condition::Restored].map(Condition::as_str);

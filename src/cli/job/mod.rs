@@ -9,7 +9,6 @@ mod set;
 use std::{collections::HashSet, time::Duration};
 
 use clap::{Args, Subcommand};
-use indicatif::HumanBytes;
 use serde::Serialize;
 
 use super::removal::{RemovalArguments, ask, kept_in_words, remove};
@@ -21,7 +20,7 @@ use crate::{
         counted, fields, or_dash,
         output::whoami,
     },
-    domain::{JobName, Rejected, Retention},
+    domain::{ByteSize, JobName, Rejected, Retention},
     pb,
 };
 
@@ -210,7 +209,7 @@ async fn show(context: &Context, job: &JobName, floor: FloorArguments) -> Result
             ("workers", workers),
             ("journals", row.journals.to_string()),
             ("bytes", row.bytes.to_string()),
-            ("limit", or_dash(row.max_bytes.map(HumanBytes).as_ref())),
+            ("limit", or_dash(row.max_bytes.map(ByteSize).as_ref())),
             ("line", or_dash(row.line.as_ref())),
             ("archive", row.archive.into()),
             (
@@ -234,7 +233,7 @@ fn bound_in_words(keep_bytes: Option<u64>) -> String {
     let words = |bytes| {
         format!(
             "; at most {} of old history for each worker of `run`",
-            HumanBytes(bytes)
+            ByteSize(bytes)
         )
     };
     keep_bytes.map(words).unwrap_or_default()
@@ -266,7 +265,7 @@ async fn rm(context: &Context, job: &JobName, removal: &RemovalArguments) -> Res
     let mut workers = workers.workers;
     let bytes: u64 = workers.iter().map(|worker| worker.bytes).sum();
     let workers_there = counted(workers.len() as u64, "worker");
-    let lost = format!("{workers_there} with {}", HumanBytes(bytes));
+    let lost = format!("{workers_there} with {}", ByteSize(bytes));
     ask(context, &format!("job {job}"), job.as_str(), &lost, removal).await?;
 
     // Removed one by one, the last workers would complete checkpoints that the others lack. If a

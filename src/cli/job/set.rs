@@ -2,7 +2,6 @@
 //! whether its workers are independent.
 
 use clap::{ArgGroup, Args};
-use indicatif::HumanBytes;
 use serde_json::{Value, json};
 
 use super::{
@@ -13,7 +12,7 @@ use super::{
 use crate::{
     client::{Client, Floor},
     console::{Context, Exit, Failure, arguments, counted},
-    domain::{JobName, Rejected, Retention},
+    domain::{ByteSize, JobName, Rejected, Retention},
     pb,
     rules::job::space::UNLIMITED,
 };
@@ -252,7 +251,7 @@ fn limit_in_words(job: Option<&JobName>, limit: Option<u64>) -> String {
         None => "each job without a limit of its own".to_owned(),
     };
     match limit {
-        Some(bytes) => format!("{who} may take {} on each server", HumanBytes(bytes)),
+        Some(bytes) => format!("{who} may take {} on each server", ByteSize(bytes)),
         None => format!("{who} may take any amount of space"),
     }
 }

@@ -1,6 +1,5 @@
 //! `journal rm` and `journal prune`: remove a journal, with the checkpoints that cover it.
 
-use indicatif::HumanBytes;
 use serde::Serialize;
 
 use super::is_unknown;
@@ -8,7 +7,7 @@ use crate::{
     cli::confirm::confirm,
     client::{Client, ClientError, Floor},
     console::{Context, Exit, Failure, arguments::checkpoint_name},
-    domain::{Epoch, JournalRef},
+    domain::{ByteSize, Epoch, JournalRef},
 };
 
 #[derive(Debug, Serialize)]
@@ -51,7 +50,7 @@ pub(super) async fn rm(
     }
     if !yes {
         let stat = client.stat(journal, Floor::Linearizable).await?.stat;
-        let size = HumanBytes(stat.unwrap_or_default().tail);
+        let size = ByteSize(stat.unwrap_or_default().tail);
         let question = format!("Remove {journal}, which has {size}, for good");
         confirm(context, &question, &[&journal.to_string()]).await?;
     }

@@ -7,7 +7,6 @@ mod plan;
 use std::{collections::BTreeMap, path::PathBuf};
 
 use clap::{ArgGroup, Args};
-use indicatif::HumanBytes;
 use serde::Serialize;
 
 use legacy::Legacy;
@@ -32,7 +31,7 @@ use crate::{
         output::{plain, whoami},
         table,
     },
-    domain::{Addresses, JournalKind, RestorePoint, WorkerName, WorkerRef},
+    domain::{Addresses, ByteSize, JournalKind, RestorePoint, WorkerName, WorkerRef},
     env::sync::Mutex,
     mirror, pb,
     volume::history::{Earlier, exact_time},
@@ -526,7 +525,7 @@ fn text(summary: &Summary) -> String {
         ("files", summary.files.to_string()),
         (
             "bytes",
-            format!("{} in {} ms", HumanBytes(fetched.sum()), summary.elapsed_ms),
+            format!("{} in {} ms", ByteSize(fetched.sum()), summary.elapsed_ms),
         ),
     ];
     if let Some(unix_ms) = summary.at_unix_ms {

@@ -298,7 +298,7 @@ fn a_disk_is_told_of_before_it_is_full_with_the_job_that_holds_most() {
         DiskRow::of(&status).unwrap().warning()
     };
     let hours = Some(3 * 3600 + 13 * 60);
-    let soon = "its disk fills fast: 3.2 GB of 8.5 GB are free; full in 3h 10m; job bids holds 71 % of the 5.3 GB of data";
+    let soon = "its disk fills fast: 3.00 GiB of 8.00 GiB are free; full in 3h 10m; job bids holds 71 % of the 5.00 GiB of data";
     assert_eq!(warning(pb::DiskBand::Roomy, hours).as_deref(), Some(soon));
     assert_eq!(warning(pb::DiskBand::Roomy, Some(30 * 3600)), None);
     assert_eq!(warning(pb::DiskBand::Roomy, None), None);

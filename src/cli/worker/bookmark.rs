@@ -1,13 +1,12 @@
 //! `dos-cluster worker bookmark`.
 
 use clap::Args;
-use indicatif::HumanBytes;
 use serde::Serialize;
 
 use crate::{
     cli::{job::expiry, when},
     console::{Column, Context, Exit, Failure, fields, or_dash, table},
-    domain::WorkerRef,
+    domain::{ByteSize, WorkerRef},
     pb,
     rules::history::UNDO,
     volume::history::{When, exact_time},
@@ -108,9 +107,7 @@ impl Bookmark {
                         }
                         .into()
                     }),
-                    ("removal frees", |it| {
-                        or_dash(it.frees_bytes.map(HumanBytes))
-                    }),
+                    ("removal frees", |it| or_dash(it.frees_bytes.map(ByteSize))),
                 ];
                 let listed = Listed {
                     bookmarks: bookmarks

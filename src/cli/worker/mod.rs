@@ -10,7 +10,6 @@ mod show;
 pub(super) mod switchover;
 
 use clap::{Args, Subcommand};
-use indicatif::HumanBytes;
 use serde::Serialize;
 
 use super::consent;
@@ -27,7 +26,7 @@ use crate::{
         output::whoami,
         table,
     },
-    domain::{Epoch, JobName, RestorePoint, WorkerRef, rejected::checkpoints_in_words},
+    domain::{ByteSize, Epoch, JobName, RestorePoint, WorkerRef, rejected::checkpoints_in_words},
     pb,
 };
 use control::Action;
@@ -354,7 +353,7 @@ async fn rm(
     let lost = format!(
         "{} with {}, and {checkpoint}",
         counted(u64::from(stat.journals), "journal"),
-        HumanBytes(stat.bytes)
+        ByteSize(stat.bytes)
     );
     if removal.now
         && let Ok(line) = checkpoint_id_from_pb(stat.part_of_line)

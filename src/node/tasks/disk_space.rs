@@ -392,7 +392,7 @@ mod tests {
         let both = refused(&[(Roomy, there), (Full, there), (Spent, there)]).unwrap();
         assert!(
             both.why.contains(
-                "the disks of n2 and n3 are full; job bids holds 71 % of the 5.1 GB of data"
+                "the disks of n2 and n3 are full; job bids holds 71 % of the 4.75 GiB of data"
             ),
             "{}",
             both.why

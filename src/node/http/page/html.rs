@@ -67,11 +67,7 @@ pub(super) fn grouped(number: u64) -> String {
 
 /// A size that may be small.
 pub(super) fn size(bytes: u64) -> Html {
-    match bytes {
-        0..10_000 => html!("{} B", grouped(bytes)),
-        10_000..1_000_000 => html!("{} kB", bytes / 1000),
-        _ => html!("{}", ByteSize(bytes)),
-    }
+    html!("{}", ByteSize(bytes))
 }
 
 /// A table. Each cell has its header as a label, for narrow screens.
