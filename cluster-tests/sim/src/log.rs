@@ -11,6 +11,8 @@ use tracing_subscriber::{EnvFilter, Layer, filter::LevelFilter, fmt, prelude::*}
 static DAMAGE: Mutex<Vec<String>> = Mutex::new(Vec::new());
 /// The first ones say what happened.
 const DAMAGE_MAX: usize = 5;
+/// A part of each line that reports that the members' states are not the same.
+pub const DIFFERENCE: &str = "differ";
 
 pub fn listen(trace: bool) {
     let plain = || fmt::layer().with_ansi(false).without_time();
@@ -36,7 +38,7 @@ impl io::Write for Search {
     /// Is given a whole line at a time.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(line);
-        if ["corrupt", "damaged", "differ"]
+        if ["corrupt", "damaged", DIFFERENCE]
             .iter()
             .any(|it| text.contains(it))
         {

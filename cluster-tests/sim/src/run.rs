@@ -71,7 +71,12 @@ pub fn run(plan: &Plan, mutation: Option<Mutation>, trace: bool, links: bool) ->
         }
     };
     for line in log::damage() {
-        recorder.violation(format!("no fault damages data: {line}"));
+        let what = format!("no fault damages data: {line}");
+        // The members' comparison of their states is a checker too.
+        match line.contains(log::DIFFERENCE) {
+            true => recorder.verdict(what),
+            false => recorder.violation(what),
+        }
     }
     recorder.finish(&NODES, complete && !links)
 }
