@@ -276,7 +276,8 @@ python-test: build $(PYTHON)/installed
 # The Python package, installed from a wheel or from this repository's last commit.
 python-package-wheel python-package-git: build $(PYTHON)/installed
 	@.ci/packages ip=iproute2
-	$(LIMITED) cluster-tests/python/package/test.sh $(PYTHON)/bin $(PROGRAM) $(@:python-package-%=%)
+	cargo build --locked $(WORKSPACE) --examples --bin dos-wordcount
+	DOS_TEST_WORDCOUNT=$(CARGO_TARGET_DIR)/debug/dos-wordcount $(LIMITED) cluster-tests/python/package/test.sh $(PYTHON)/bin $(PROGRAM) $(@:python-package-%=%)
 
 python-bench: release $(PYTHON)/installed
 	cluster-tests/python/package/test.sh $(PYTHON)/bin $(CARGO_TARGET_DIR)/release/dos-cluster bench

@@ -33,6 +33,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .type_attribute(".dos.v1.Deploys", "#[derive(Eq)]")
         .type_attribute(".dos.v1.DeployRecord", "#[derive(Eq)]")
         .enum_attribute(".dos.v1.RecordDeploy.step", "#[derive(Eq)]")
+        .type_attribute(".dos.v1.ConfirmedCuts", "#[derive(Eq)]")
         .type_attribute(".dos.v1.Dating", "#[derive(Eq)]")
         .type_attribute(".dos.v1.StoredJobLimits", "#[derive(Eq)]")
         .type_attribute(".dos.v1.BaseChoice", "#[derive(Eq)]")

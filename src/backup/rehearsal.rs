@@ -250,6 +250,7 @@ async fn bytes_at_most(client: &Client, worker: &WorkerRef) -> Result<u64, Clien
         let folded = journal.folded.unwrap_or_default();
         journal
             .tail
+            .saturating_sub(journal.released)
             .saturating_sub(folded.own_from.saturating_sub(folded.base_end))
     });
     Ok(stored.sum::<u64>().saturating_mul(2))

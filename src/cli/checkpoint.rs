@@ -61,6 +61,9 @@ discarded it.")]
         /// Leave out journals that have no file in this directory, as those of a mirror whose files were removed
         #[arg(long, value_name = "DIR")]
         files_in: Option<PathBuf>,
+        /// Give up the bytes of a raw journal before this offset; they are freed once no kept checkpoint needs them
+        #[arg(long, value_name = "JOURNAL=OFFSET", value_parser = journal_and_offset)]
+        release: Vec<(JournalName, Offset)>,
         /// After the loss of a cluster: the worker has written again whatever this cluster lacked
         #[arg(long)]
         complete: bool,
@@ -246,11 +249,20 @@ impl Checkpoint {
                 offsets,
                 epoch,
                 files_in,
+                release,
                 complete,
             } => {
-                let given = by_journal(offsets)?;
+                let (given, released) = (by_journal(offsets)?, by_journal(release)?);
                 let covered = covered(context, &worker, given, files_in.as_deref()).await?;
-                commit(context, &worker, id, covered, Epoch(epoch), complete).await
+                commit(
+                    context,
+                    &worker,
+                    id,
+                    (covered, released),
+                    Epoch(epoch),
+                    complete,
+                )
+                .await
             }
             Verb::List { scope, floor } => list(context, &scope, floor).await,
             Verb::Line { job, floor } => {
@@ -308,13 +320,13 @@ async fn commit(
     context: &Context,
     worker: &WorkerRef,
     id: CheckpointId,
-    offsets: BTreeMap<JournalName, Offset>,
+    (offsets, released): (BTreeMap<JournalName, Offset>, BTreeMap<JournalName, Offset>),
     epoch: Epoch,
     is_complete: bool,
 ) -> Result<Exit, Failure> {
     let committed = context
         .client()?
-        .commit_with_warning(worker, epoch, id, &offsets, is_complete)
+        .commit_with_warning(worker, epoch, id, (&offsets, &released), is_complete)
         .await;
     let (log_index, warning) = committed.map_err(|error| {
         let failure = Failure::from(error);

@@ -22,6 +22,8 @@ use crate::{
     },
 };
 
+type Offsets = BTreeMap<JournalName, Offset>;
+
 /// How long the node may wait in each of the calls that [`Client::await_line`] makes.
 const AWAIT_SLICE: Duration = Duration::from_secs(5);
 
@@ -398,8 +400,20 @@ impl Client {
         id: CheckpointId,
         offsets: BTreeMap<JournalName, Offset>,
     ) -> Result<u64, ClientError> {
+        self.commit_releasing(worker, epoch, id, (&offsets, &BTreeMap::new()))
+            .await
+    }
+
+    /// The same, and releases the bytes of raw journals before the second offsets.
+    pub(super) async fn commit_releasing(
+        &self,
+        worker: &WorkerRef,
+        epoch: Epoch,
+        id: CheckpointId,
+        offsets: (&Offsets, &Offsets),
+    ) -> Result<u64, ClientError> {
         let (log_index, warning) = self
-            .commit_with_warning(worker, epoch, id, &offsets, false)
+            .commit_with_warning(worker, epoch, id, offsets, false)
             .await?;
         if let Some(warning) = warning {
             tracing::warn!("{warning}");
@@ -413,7 +427,7 @@ impl Client {
         worker: &WorkerRef,
         epoch: Epoch,
         id: CheckpointId,
-        offsets: &BTreeMap<JournalName, Offset>,
+        (offsets, released): (&Offsets, &Offsets),
         is_complete: bool,
     ) -> Result<(u64, Option<String>), ClientError> {
         let plan = self.plan(format!("commit checkpoint {id} of worker {worker}"), true);
@@ -426,6 +440,7 @@ impl Client {
             epoch: epoch.0,
             id: id.to_pb(),
             offsets: offsets.iter().map(named).collect(),
+            released: released.iter().map(named).collect(),
             at_unix_ms: time::unix_millis(),
             is_complete,
         };

@@ -264,6 +264,21 @@ pub enum ClientError {
         /// The journal.
         journal: JournalRef,
     },
+    /// Confirmed bytes before a consumer's cursor were discarded, or may have been.
+    #[error(
+        "journal {journal} went back to offset {}, by a rewind of its job or a restore of the \
+         cluster{}. Retract what you have read after that offset, and go on at {valid}",
+        .valid.offset(),
+        if *.is_certain { "" } else { ", and a plain offset does not tell whether it was read before or after that" }
+    )]
+    Rewound {
+        /// The journal.
+        journal: JournalRef,
+        /// The bytes before this cursor are still the same.
+        valid: crate::domain::Cursor,
+        /// False if the consumer gave a plain offset, which may be from after the rewind.
+        is_certain: bool,
+    },
     /// A reopened append stream found a tail that its own bytes cannot explain: the cluster broke a promise, or somebody else
     /// wrote.
     #[error(
@@ -386,6 +401,7 @@ impl ClientError {
             | Self::MalformedJournal { .. }
             | Self::NotStartable { .. }
             | Self::JournalCut { .. }
+            | Self::Rewound { .. }
             | Self::CheckpointDiscarded { .. }
             | Self::TooManyReaders { .. }
             | Self::NoRoom { .. }
@@ -409,6 +425,7 @@ impl ClientError {
             | Self::Refused { .. }
             | Self::NoSuchWorker { .. }
             | Self::Superseded { .. }
+            | Self::Rewound { .. }
             | Self::Failed {
                 effect: Effect::None,
                 ..

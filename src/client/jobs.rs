@@ -198,6 +198,36 @@ impl Client {
         self.change_job(&what, request).await.map(drop)
     }
 
+    /// Stops a job until [`Client::start_job`]: fences its workers, and tells its programs under
+    /// `run` to end. No data changes. `by` says who asks, as free text.
+    ///
+    /// # Errors
+    /// As [`Client::set_independent`].
+    pub async fn stop_job(&self, job: &JobName, by: &str) -> Result<(), ClientError> {
+        let mut request = change(job, 0, Step::Stopped(true));
+        request.by = by.into();
+        let what = format!("stop job {job}");
+        self.change_job(&what, request).await.map(drop)
+    }
+
+    /// Lets a stopped job go on, and starts all its programs under `run`.
+    ///
+    /// # Errors
+    /// As [`Client::set_independent`].
+    pub async fn start_job(&self, job: &JobName, by: &str) -> Result<(), ClientError> {
+        let mut request = change(job, 0, Step::Stopped(false));
+        request.by = by.into();
+        let what = format!("start job {job}");
+        self.change_job(&what, request).await.map(drop)
+    }
+
+    /// Records that the job's workers resume through this library.
+    pub(super) async fn note_resumes_itself(&self, job: &JobName) -> Result<(), ClientError> {
+        let request = change(job, 0, Step::ResumesItself(true));
+        let what = format!("resume job {job}");
+        self.change_job(&what, request).await.map(drop)
+    }
+
     /// Names the job's recovery line, or the files that all its workers of `run` have now. The
     /// cluster keeps that state until the savepoint is removed.
     ///

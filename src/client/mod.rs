@@ -26,7 +26,7 @@ pub(crate) mod call;
 pub(crate) mod calls;
 mod choice;
 mod connections;
-mod consumer;
+pub(crate) mod consumer;
 pub(crate) mod dump;
 mod endpoints;
 mod error;
@@ -67,7 +67,7 @@ pub use crate::domain::Consent;
 pub use append::{AppendOptions, AppendPhase, AppendProgress, AppendStream, AppendWatch};
 pub(crate) use backup::{BackupPart, BackupSource};
 pub use calls::*;
-pub use consumer::Consumer;
+pub use consumer::{Chunk, Consumer};
 pub use endpoints::EndpointWatch;
 pub use error::{ClientError, Effect, ErrorKind, Tried};
 pub(crate) use files::{sync_each, sync_tree_on};
@@ -144,6 +144,8 @@ struct ClientInner {
     look: tokio::sync::Mutex<Look>,
     /// How long the last two hedged calls have taken.
     hedged_took: Mutex<[Duration; 2]>,
+    /// The jobs in which it has resumed a worker.
+    own_jobs: Mutex<std::collections::BTreeSet<crate::domain::JobName>>,
 }
 
 impl fmt::Debug for Client {
@@ -219,6 +221,7 @@ impl Client {
             connections,
             look: tokio::sync::Mutex::default(),
             hedged_took: Mutex::default(),
+            own_jobs: Mutex::default(),
         };
         Ok(Self {
             inner: Arc::new(inner),

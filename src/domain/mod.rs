@@ -1,6 +1,7 @@
 //! The words that clients and servers share: names, offsets, epochs, limits and refusals.
 
 pub(crate) mod checkpoint;
+mod cursor;
 pub(crate) mod endpoint;
 pub(crate) mod ids;
 pub(crate) mod journal;
@@ -18,6 +19,7 @@ pub(crate) mod version;
 pub(crate) mod wire;
 
 pub use checkpoint::CheckpointId;
+pub use cursor::{Cursor, CursorError};
 pub use endpoint::{AddressError, Addresses, Endpoint};
 pub use ids::{
     ClusterId, GroupId, JobId, JobName, JournalId, JournalName, JournalRef, NameError, NodeId,

@@ -350,6 +350,26 @@ pub enum Rejected {
         /// The worker.
         worker: WorkerRef,
     },
+    /// An operator has stopped the job.
+    #[error("job {job} was stopped by {by}; `dos-cluster job start {job}` lets it go on")]
+    JobStopped {
+        /// The job.
+        job: JobName,
+        /// Who has stopped it, as free text.
+        by: String,
+    },
+    /// A read begins before the first byte that a raw journal still has.
+    #[error(
+        "journal {journal} begins at offset {}, because its worker has released the bytes before \
+         that. To go on without them, start at {first}",
+        .first.offset()
+    )]
+    Released {
+        /// The journal.
+        journal: JournalRef,
+        /// Its first byte.
+        first: super::Cursor,
+    },
     /// A worker that has joined late makes a checkpoint which the job has already passed.
     #[error(
         "checkpoint {id} of worker {worker} is older than the job's recovery line {line}, which \

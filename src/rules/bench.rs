@@ -165,6 +165,7 @@ pub(in crate::rules) fn commit(
 ) -> Command {
     let offsets = offsets.iter();
     Command::CommitCheckpoint(CommitCheckpoint {
+        released: std::collections::BTreeMap::new(),
         worker: worker.parse().unwrap(),
         epoch: Epoch(epoch),
         id: checkpoint(number),

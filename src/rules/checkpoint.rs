@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::domain::{CheckpointId, JournalId, Offset};
+use crate::{
+    domain::{CheckpointId, JournalId, Offset},
+    pb,
+};
 
 /// A durable checkpoint of one worker.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -11,6 +14,8 @@ pub struct Checkpoint {
     pub id: CheckpointId,
     /// The end, in each journal, of the bytes that it covers. A journal that is missing here is covered up to 0.
     pub offsets: BTreeMap<JournalId, Offset>,
+    /// It does not need the bytes of these raw journals before these offsets.
+    pub released: BTreeMap<JournalId, Offset>,
     /// The log index that committed it: any member that has applied this index can serve the checkpoint.
     pub log_index: u64,
     /// The proposer's wall clock, in milliseconds since 1970: for people, and for the job's [`Retention`](crate::domain::Retention).
@@ -25,4 +30,24 @@ impl Checkpoint {
     pub fn covered(&self, journal: JournalId) -> Offset {
         self.offsets.get(&journal).copied().unwrap_or_default()
     }
+
+    /// The beginning of the bytes that it needs of a journal.
+    #[must_use]
+    pub fn needs_from(&self, journal: JournalId) -> Offset {
+        self.released.get(&journal).copied().unwrap_or_default()
+    }
+}
+
+pub(super) fn offsets_to_pb(offsets: &BTreeMap<JournalId, Offset>) -> Vec<pb::JournalOffset> {
+    let each = offsets.iter().map(|(journal, offset)| pb::JournalOffset {
+        journal: journal.0,
+        offset: offset.0,
+    });
+    each.collect()
+}
+
+pub(super) fn offsets_from_pb(offsets: Vec<pb::JournalOffset>) -> BTreeMap<JournalId, Offset> {
+    let each = offsets.into_iter();
+    each.map(|it| (JournalId(it.journal), Offset(it.offset)))
+        .collect()
 }

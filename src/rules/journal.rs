@@ -42,6 +42,10 @@ pub struct Journal {
     pub fold: Option<Fold>,
     /// The journal of whose beginning it took the place; it has no name of its own then.
     pub base_of: Option<JournalId>,
+    /// The bytes before this offset were released and freed. Only a raw journal has such bytes.
+    pub first: Offset,
+    /// Where confirmed bytes of a raw journal were discarded.
+    pub confirmed_cuts: crate::pb::ConfirmedCuts,
 }
 
 /// The beginning of a journal whose history was folded: other bytes, which make the same files, and are fewer. Offsets stay as they
@@ -101,6 +105,8 @@ impl Journal {
             cuts: 0,
             fold: None,
             base_of: None,
+            first: Offset::ZERO,
+            confirmed_cuts: crate::pb::ConfirmedCuts::default(),
         }
     }
 
@@ -223,7 +229,7 @@ impl Journal {
     /// Where its own bytes begin.
     #[must_use]
     pub fn own_from(&self) -> Offset {
-        self.fold.map_or(Offset::ZERO, |fold| fold.own_from)
+        self.fold.map_or(self.first, |fold| fold.own_from)
     }
 
     /// The offsets between its base and its own bytes.
@@ -239,7 +245,7 @@ impl Journal {
     pub fn stored_bytes(&self) -> u64 {
         match self.fold {
             Some(fold) => fold.base_end.0 + self.tail.since(fold.own_from),
-            None => self.tail.0,
+            None => self.tail.since(self.first),
         }
     }
 
@@ -248,9 +254,10 @@ impl Journal {
     /// # Errors
     /// `WrongOffset`.
     pub fn check_cut(&self, at: Offset) -> Result<(), Rejected> {
-        match self.fold {
-            Some(fold) if at < fold.cut_min && at > Offset::ZERO => Err(self.wrong_offset(at)),
-            _ => Ok(()),
+        let lowest = self.fold.map_or(self.first, |fold| fold.cut_min);
+        match at < lowest && at > Offset::ZERO {
+            true => Err(self.wrong_offset(at)),
+            false => Ok(()),
         }
     }
 
@@ -260,6 +267,7 @@ impl Journal {
             return false;
         }
         self.tail = at;
+        self.first = self.first.min(at);
         self.writer_from = self.writer_from.min(at);
         self.cuts += 1;
         if let Some(scan) = &mut self.scan {

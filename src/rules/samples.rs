@@ -196,6 +196,7 @@ fn commit() -> impl Strategy<Value = CommitCheckpoint> {
     );
     parts.prop_map(
         |(worker, epoch, id, offsets, at_unix_ms, is_complete)| CommitCheckpoint {
+            released: std::collections::BTreeMap::new(),
             is_complete,
             worker,
             epoch,

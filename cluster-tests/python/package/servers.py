@@ -13,6 +13,7 @@ from harness.ports import Ports
 from harness.waits import wait_until
 
 PROGRAM = os.environ["DOS_TEST_PROGRAM"]
+EXAMPLES = Path(__file__).parents[3] / "deploy/python/examples"
 PORTS = {f"n{n}": Ports(7400 + 10 * n) for n in (1, 2, 3)}
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import io
+import os
 import signal
 import sys
 from collections.abc import Callable
@@ -48,7 +49,7 @@ class Interface(WithServers):
 
         self.assertEqual(next(follower), b"pay ann 10\n")
         self.assertRaises(dos.Timeout, next, outside.follow(out, 11, timeout=0.2))
-        self.assertEqual(outside.read(out), b"pay ann 10\npay bob 2\n")
+        self.assertEqual(outside.read(out, confirmed=False), b"pay ann 10\npay bob 2\n")
         a.close()
         b.close()
 
@@ -153,6 +154,36 @@ class Interface(WithServers):
                     await a.check_async()
 
         asyncio.run(main())
+
+    def test_thousands_of_coroutines_share_a_descriptor_and_a_wait_is_logged(
+        self,
+    ) -> None:
+        records = [b"%d;" % n + bytes(10_000) for n in range(3000)]
+
+        async def main() -> None:
+            async with await self.job.resume_async("w", self.top / "w") as worker:
+                out, before = (
+                    await worker.open_journal_async("out"),
+                    len(os.listdir("/dev/fd")),
+                )
+                appends = asyncio.gather(*map(out.append_async, records))
+                await asyncio.sleep(0)
+                self.assertLess(len(os.listdir("/dev/fd")), before + 10)
+                await appends
+                await worker.checkpoint_async()
+
+            waiting = asyncio.ensure_future(
+                anext(self.cluster.follow(f"{self.name}/w/uot"))
+            )
+            with self.assertLogs("dos_cluster") as logged:
+                says = partial(
+                    wait_until, "a warning", lambda: "w/uot" in str(logged.output)
+                )
+                await asyncio.to_thread(says)
+            waiting.cancel()
+
+        asyncio.run(main())
+        self.assertEqual(self.cluster.read(f"{self.name}/w/out"), b"".join(records))
 
     def test_ctrl_c_ends_an_asyncio_consumer(self) -> None:
         program = """import asyncio, dos_cluster, signal

@@ -12,6 +12,8 @@ from types import SimpleNamespace
 import dos_cluster
 
 DATA = Path(__file__).parents[2] / "compat/data"
+# `upgrading.md` has the step for this.
+BREAKS = {"Cluster.read: confirmed no longer defaults to False"}
 POSITIONAL = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
 NAMED = (Parameter.KEYWORD_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
 
@@ -90,7 +92,7 @@ class Offered(unittest.TestCase):
         for file in files:
             with self.subTest(file=file):
                 stubs = ast.parse(file.read_text()).body
-                self.assertEqual(list(losses(dos_cluster, stubs)), [])
+                self.assertEqual(set(losses(dos_cluster, stubs)) - BREAKS, set())
 
     def test_only_an_incompatible_change_is_reported(self) -> None:
         for changed, is_compatible in [

@@ -6,19 +6,17 @@ import pickle
 import random
 import shutil
 import signal
+import subprocess
 import sys
 import threading
 import unittest
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from pathlib import Path
 
 import dos_cluster as dos
 from harness.waits import wait_until
-from servers import Servers
-
-EXAMPLES = Path(__file__).parents[3] / "deploy/python/examples"
+from servers import EXAMPLES, PROGRAM, Servers
 
 
 class Package(unittest.TestCase):
@@ -62,10 +60,8 @@ class Package(unittest.TestCase):
         counts = [json.loads(it.communicate(timeout=200)[0]) for it in (first, second)]
         self.assertEqual(counts[0] | counts[1], Counter(words))
 
-        # Of the five outboxes, the last two are left.
         self.assertEqual(
-            sorted(self.servers.journals("words/w1")),
-            ["outbox-3", "outbox-4", "w1.journal"],
+            sorted(self.servers.journals("words/w1")), ["outbox", "w1.journal"]
         )
 
         self.servers.dos("job bookmark words rescale")
@@ -76,6 +72,107 @@ class Package(unittest.TestCase):
         shares = [json.loads(it.communicate(timeout=200)[0]) for it in three]
         self.assertEqual(shares[0] | shares[1] | shares[2], Counter(words))
         self.assertEqual(sum(map(len, shares)), len(set(words)))
+
+    def test_the_word_count_in_rust_survives_kills_and_a_deploy(self) -> None:
+        words = [f"word{n}" for n in random.Random(2).choices(range(300), k=30_050)]
+        (self.top / "text").write_text(" ".join(words))
+        program, dice = os.environ["DOS_TEST_WORDCOUNT"], random.Random(2)
+        workers = {
+            it: self.servers.start(program, it, "text", it) for it in ("w1", "w2")
+        }
+
+        def replace(name: str) -> None:
+            workers[name].kill()
+            self.assertEqual(workers[name].wait(), -9, "it had ended before the fault")
+            if dice.random() < 0.5:
+                shutil.rmtree(self.top / name)
+            workers[name] = self.servers.start(program, name, "text", name)
+
+        for number in range(10, 130, 20):
+            self.await_words(number)
+            for name in dice.sample(sorted(workers), dice.randint(1, 2)):
+                replace(name)
+
+        # The manual's deploy of a new version.
+        self.await_words(140)
+        self.servers.dos("job stop words")
+        self.servers.dos("job bookmark words before-v2")
+        for name in ("w1", "w2"):
+            replace(name)
+        self.servers.dos("job start words")
+
+        counts = [json.loads(it.communicate(timeout=200)[0]) for it in workers.values()]
+        self.assertEqual(counts[0] | counts[1], Counter(words))
+
+    @unittest.skipUnless(os.access("/dev/fuse", os.W_OK), "needs FUSE")
+    def test_a_standby_restarts_a_worker_on_another_machine(self) -> None:
+        words = [f"word{n}" for n in random.Random(3).choices(range(300), k=20_050)]
+        (self.top / "text").write_text(" ".join(words))
+        count = [sys.executable, f"{EXAMPLES}/wordcount.py"]
+
+        def host(name: str) -> "subprocess.Popen[str]":
+            run = f"{PROGRAM} run words-hosts/w1 --dir lease-{name} --standby --lease 3s --"
+            machine = "unshare --mount --pid --fork --kill-child --mount-proc"
+            return self.servers.start(
+                *f"{machine} {run}".split(), *count, "w1", "text", name
+            )
+
+        first = host("a")
+        peer = self.servers.start(*count, "w2", "text", "w2")
+        self.await_words(10)
+        peer.send_signal(signal.SIGSTOP)
+        second = host("b")
+        wait_until(
+            "b waits",
+            lambda: json.loads(self.servers.dos("worker show words-hosts/w1 -o json"))[
+                "standbys"
+            ],
+        )
+        first.kill()
+        peer.send_signal(signal.SIGCONT)
+
+        assert second.stdout
+        theirs = json.loads(peer.communicate(timeout=200)[0])
+        self.assertEqual(json.loads(second.stdout.readline()) | theirs, Counter(words))
+
+    def await_words(self, number: int) -> None:
+        def is_reached() -> bool:
+            jobs = json.loads(self.servers.dos("job list -o json"))["jobs"]
+            lines = [it["line"] for it in jobs if it["job"] == "words" and it["line"]]
+            return any(int(it.split(":")[1]) >= number for it in lines)
+
+        wait_until(
+            f"the word count has checkpoint {number}", is_reached, longest_pause=0.02
+        )
+
+    def test_a_stopped_job_fences_its_workers_and_a_resume_says_why_it_waits(
+        self,
+    ) -> None:
+        a, b = self.resume("a"), self.resume("b")
+        a.write("state", b"1")
+        a.checkpoint()
+        b.checkpoint()
+        self.job.add_savepoint("good")
+        unconfirmed = a.checkpoint()
+
+        self.servers.dos("job stop orders")
+        self.assertRaises(dos.RolledBack, b.checkpoint)
+        self.assertRaises(dos.RolledBack, self.job.wait, unconfirmed)
+        a.close()
+        with self.assertLogs("dos_cluster") as logged:
+            self.assertRaises(
+                dos.OutcomeUnknown, self.job.resume, "a", self.top / "a", timeout=2
+            )
+        self.assertRegex(logged.output[0], "stopped by .*job start orders")
+
+        line = [PROGRAM, "job", "rewind", "orders", "--at", "good", "--yes"]
+        said = subprocess.run(line, capture_output=True, text=True, check=True).stderr
+        self.assertNotIn("restore", said)
+        self.assertIn("job start orders", said)
+        with ThreadPoolExecutor() as pool:
+            waiting = pool.submit(self.resume, "a")
+            self.servers.dos("job start orders")
+            self.assertEqual(waiting.result().read("state"), b"1")
 
     def test_the_example_of_the_readme_survives_a_lost_directory(self) -> None:
         line = [sys.executable, f"{EXAMPLES}/orders.py"]

@@ -8,7 +8,7 @@ use dos_cluster_tests::{
 };
 
 /// Commands whose stdout is no JSON document, with `-o json` or without, and why.
-const NO_JSON: [(&str, &str); 25] = [
+const NO_JSON: [(&str, &str); 27] = [
     ("run", "its output is the program's"),
     ("deploy", "needs machines: see cluster-tests/machines"),
     ("exec", "its output is its command's: see run/exec.rs"),
@@ -36,6 +36,8 @@ const NO_JSON: [(&str, &str); 25] = [
     ("worker changes", "needs a mount: see run/rewinds.rs"),
     ("worker rewind", "needs a mount: see run/rewinds.rs"),
     ("worker switchover", "needs mounts: see run/clients.rs"),
+    ("job stop", "fences the workers: see output.rs"),
+    ("job start", "needs a stop: see output.rs"),
     ("journal prune", "needs a rotation: see shell.rs"),
     ("journal read", "the bytes of a journal"),
     ("endpoint watch", "a document a line: see endpoint.rs"),

@@ -45,6 +45,7 @@ mod membership;
 mod mirror;
 mod monitoring;
 mod operator;
+mod output;
 mod pages;
 mod placement;
 mod recover;

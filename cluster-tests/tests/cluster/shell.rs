@@ -229,6 +229,7 @@ async fn a_journal_is_followed_through_outages_until_its_end_is_cut_off() {
         "read",
         "job/w/log",
         "--follow",
+        "--unconfirmed",
         "--timeout",
         "4s",
     ];

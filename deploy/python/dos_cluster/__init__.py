@@ -5,12 +5,15 @@ a `timeout` in seconds. Each has a twin for asyncio, whose name ends in `_async`
 which ends when its task is cancelled. Long waits are logged to the logger `dos_cluster`.
 """
 
+from ._chunk import Chunk
 from ._errors import (
     Error,
     Fenced,
     FileChanged,
     NotPermitted,
     OutcomeUnknown,
+    Released,
+    Rewound,
     RolledBack,
     Timeout,
     Unavailable,
@@ -19,6 +22,7 @@ from ._native import Checkpoint, Cluster, Follower, Job, Journal, Worker, connec
 
 __all__ = [
     "Checkpoint",
+    "Chunk",
     "Cluster",
     "Error",
     "Fenced",
@@ -28,6 +32,8 @@ __all__ = [
     "Journal",
     "NotPermitted",
     "OutcomeUnknown",
+    "Released",
+    "Rewound",
     "RolledBack",
     "Timeout",
     "Unavailable",

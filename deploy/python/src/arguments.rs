@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt::Display, path::PathBuf, str::FromStr, time
 
 use dos_cluster::{
     client::CopyPoint,
-    domain::{Addresses, CheckpointId, JournalRef, WorkerName},
+    domain::{Addresses, CheckpointId, Cursor, JournalRef, Offset, WorkerName},
 };
 use pyo3::{
     exceptions::{PyOverflowError, PyTypeError},
@@ -62,14 +62,20 @@ plain! {
     name: String = "a str";
     savepoint: String = "a str";
     identity: Option<PathBuf> = "a path";
-    confirmed: bool = "True or False";
+    confirmed: Option<bool> = "True, False or None";
     scan: bool = "True or False";
-    start: u64 = COUNT;
     offset: u64 = COUNT;
     length: u64 = COUNT;
     size: Option<usize> = COUNT;
     rollback_epoch: u64 = COUNT;
     number: u64 = COUNT;
+}
+
+pub(crate) fn start(given: Given<'_, '_>) -> PyResult<Cursor> {
+    match given.extract::<String>() {
+        Ok(text) => parse("start", &text),
+        Err(_) => Ok(Offset(extract("start", "a cursor, or an int of 0 or more", given)?).into()),
+    }
 }
 
 pub(crate) fn optional_offset(given: Given<'_, '_>) -> PyResult<Option<u64>> {

@@ -1,24 +1,17 @@
 //! A call of the client, which either blocks a thread of Python or becomes a coroutine.
 
-use std::{
-    cell::Cell,
-    os::fd::{AsRawFd, OwnedFd},
-    pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
-    task::{Context, Poll, Wake, Waker},
-    time::Duration,
-};
+use std::{cell::Cell, pin::Pin, time::Duration};
 
 use dos_cluster::client::JobError;
 use pyo3::{IntoPyObjectExt, prelude::*};
-use rustix::event::{EventfdFlags, eventfd};
 use tokio::time::Instant;
 
 use crate::{
     arguments::Seconds,
+    coroutine::{self, Convert},
     errors::{Error, OutcomeUnknown, Timeout, exception},
     logging,
-    runtime::{Handle, runtime},
+    runtime::runtime,
 };
 
 const SIGNALS_EVERY: Duration = Duration::from_millis(50);
@@ -28,7 +21,7 @@ thread_local! {
     static IS_INTERRUPTED: Cell<bool> = const { Cell::new(false) };
 }
 
-type Work<T> = Pin<Box<dyn Future<Output = Result<T, JobError>> + Send>>;
+pub(crate) type Work<T> = Pin<Box<dyn Future<Output = Result<T, JobError>> + Send>>;
 
 /// A result that becomes `None`. A coroutine would return `()` as an empty tuple.
 pub(crate) type Nothing = Option<bool>;
@@ -70,7 +63,7 @@ pub(crate) fn refuse_in_handler() -> PyResult<()> {
     }
 }
 
-fn run_handlers(handlers: impl FnOnce() -> PyResult<()>) -> PyResult<()> {
+pub(crate) fn run_handlers(handlers: impl FnOnce() -> PyResult<()>) -> PyResult<()> {
     IS_INTERRUPTED.set(true);
     let handled = handlers();
     IS_INTERRUPTED.set(false);
@@ -115,61 +108,6 @@ impl<T: Send + 'static> Call<T> {
             let value = self.work.await?;
             Ok(Box::new(move |py: Python<'_>| value.into_py_any(py)) as Convert)
         });
-        let descriptor = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK);
-        let pending = Pending {
-            work: Handle::new("call", Mutex::new(work)),
-            wakeup: Arc::new(Wakeup(descriptor.map_err(std::io::Error::from)?)),
-        };
-        py.import("dos_cluster._coroutines")?
-            .call_method1("finish", (pending,))
-    }
-}
-
-/// Makes a Python object of a call's result, which needs the GIL.
-type Convert = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
-
-/// Wakes the event loop without the GIL.
-struct Wakeup(OwnedFd);
-
-impl Wake for Wakeup {
-    fn wake(self: Arc<Self>) {
-        // This fails only if the counter is full, and then the descriptor is readable anyway.
-        rustix::io::write(&self.0, &1_u64.to_ne_bytes()).ok();
-    }
-}
-
-/// The `Call` of `_coroutines.py`.
-#[pyclass(frozen, module = "dos_cluster")]
-struct Pending {
-    work: Handle<Mutex<Work<Convert>>>,
-    wakeup: Arc<Wakeup>,
-}
-
-#[pymethods]
-impl Pending {
-    fn poll(&self, py: Python<'_>) -> PyResult<Option<(Py<PyAny>,)>> {
-        let _entered = runtime()?.enter();
-        let (work, waker) = (self.work.get()?, Waker::from(self.wakeup.clone()));
-
-        // The read resets the counter, and fails if that is 0.
-        rustix::io::read(&self.wakeup.0, &mut [0; 8]).ok();
-        let polled = py.detach(|| {
-            let mut work = work.lock().unwrap_or_else(PoisonError::into_inner);
-            work.as_mut().poll(&mut Context::from_waker(&waker))
-        });
-
-        run_handlers(|| logging::flush(py))?;
-        match polled {
-            Poll::Ready(done) => Ok(Some((done.map_err(exception)?(py)?,))),
-            Poll::Pending => Ok(None),
-        }
-    }
-
-    fn fileno(&self) -> i32 {
-        self.wakeup.0.as_raw_fd()
-    }
-
-    fn close(&self) {
-        self.work.close();
+        coroutine::finish(py, work)
     }
 }

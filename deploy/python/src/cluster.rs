@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use dos_cluster::{
     client::{self, AppendOptions, AppendStream, Client, ClientOptions, Consumer},
-    domain::{JournalKind, JournalRef, Offset, WorkerName},
+    domain::{Cursor, JournalKind, JournalRef, WorkerName},
 };
 use pyo3::{prelude::*, types::PyTuple};
 
@@ -81,19 +81,16 @@ impl Cluster {
     fn reading(
         &self,
         journal: JournalRef,
-        start: u64,
+        start: Cursor,
         size: Option<usize>,
-        confirmed: bool,
+        confirmed: Option<bool>,
     ) -> PyResult<Call<Vec<u8>>> {
-        let (consumer, from, size) = (
-            self.consumer.get()?,
-            Offset(start),
-            size.unwrap_or(usize::MAX),
-        );
+        let (consumer, size) = (self.consumer.get()?, size.unwrap_or(usize::MAX));
         Ok(query(async move {
             Ok(match confirmed {
-                true => consumer.read_confirmed(&journal, from, size).await?,
-                false => consumer.read(&journal, from, size).await?,
+                None => consumer.read(&journal, start, size).await?,
+                Some(true) => consumer.read_confirmed(&journal, start, size).await?,
+                Some(false) => consumer.read_unconfirmed(&journal, start, size).await?,
             })
         }))
     }
@@ -141,18 +138,22 @@ impl Cluster {
         self.opening(journal)?.into_coroutine(py)
     }
 
-    /// Returns the durable bytes of the journal JOB/WORKER/NAME from `start` on, at most `size`.
+    /// Returns the bytes of the journal JOB/WORKER/NAME from `start` on, at most `size`.
     ///
-    /// With `confirmed`, these are only the bytes that the recovery line covers. Raises
-    /// `RolledBack` if this client has read bytes before `start` that a rollback has discarded.
-    #[pyo3(signature = (journal, start=0, *, size=None, confirmed=false, timeout=None))]
+    /// Of a job with checkpoints, these are the confirmed bytes, unless this client has resumed one
+    /// of its workers. `confirmed=True` always gives only those, and `False` all durable bytes.
+    /// Raises `RolledBack` if bytes before `start` were discarded.
+    #[pyo3(
+        signature = (journal, start=Cursor::default(), *, size=None, confirmed=None, timeout=None),
+        text_signature = "($self, journal, start=0, *, size=None, confirmed=None, timeout=None)"
+    )]
     fn read(
         &self,
         py: Python<'_>,
         #[pyo3(from_py_with = arguments::journal)] journal: JournalRef,
-        #[pyo3(from_py_with = arguments::start)] start: u64,
+        #[pyo3(from_py_with = arguments::start)] start: Cursor,
         #[pyo3(from_py_with = arguments::size)] size: Option<usize>,
-        #[pyo3(from_py_with = arguments::confirmed)] confirmed: bool,
+        #[pyo3(from_py_with = arguments::confirmed)] confirmed: Option<bool>,
         timeout: Option<Seconds>,
     ) -> PyResult<Vec<u8>> {
         self.reading(journal, start, size, confirmed)?
@@ -160,14 +161,17 @@ impl Cluster {
     }
 
     /// `read` for asyncio.
-    #[pyo3(signature = (journal, start=0, *, size=None, confirmed=false))]
+    #[pyo3(
+        signature = (journal, start=Cursor::default(), *, size=None, confirmed=None),
+        text_signature = "($self, journal, start=0, *, size=None, confirmed=None)"
+    )]
     fn read_async<'py>(
         &self,
         py: Python<'py>,
         #[pyo3(from_py_with = arguments::journal)] journal: JournalRef,
-        #[pyo3(from_py_with = arguments::start)] start: u64,
+        #[pyo3(from_py_with = arguments::start)] start: Cursor,
         #[pyo3(from_py_with = arguments::size)] size: Option<usize>,
-        #[pyo3(from_py_with = arguments::confirmed)] confirmed: bool,
+        #[pyo3(from_py_with = arguments::confirmed)] confirmed: Option<bool>,
     ) -> PyResult<Bound<'py, PyAny>> {
         self.reading(journal, start, size, confirmed)?
             .into_coroutine(py)
@@ -175,12 +179,16 @@ impl Cluster {
 
     /// Returns an iterator over the confirmed bytes of the journal JOB/WORKER/NAME from `start` on.
     ///
-    /// `timeout` is how long a `for` loop waits for each chunk.
-    #[pyo3(signature = (journal, start=0, *, timeout=None))]
+    /// `start` is a stored `Follower.cursor`, or an offset. `timeout` is how long a `for` loop waits
+    /// for each chunk.
+    #[pyo3(
+        signature = (journal, start=Cursor::default(), *, timeout=None),
+        text_signature = "($self, journal, start=0, *, timeout=None)"
+    )]
     fn follow(
         &self,
         #[pyo3(from_py_with = arguments::journal)] journal: JournalRef,
-        #[pyo3(from_py_with = arguments::start)] start: u64,
+        #[pyo3(from_py_with = arguments::start)] start: Cursor,
         timeout: Option<Seconds>,
     ) -> PyResult<Follower> {
         Ok(Follower::new(&*self.client.get()?, journal, start, timeout))

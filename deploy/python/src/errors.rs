@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use dos_cluster::{
     client::{ClientError, Effect, ErrorKind, JobError},
-    domain::Rejected,
+    domain::{Cursor, Rejected},
 };
 use pyo3::{
     exceptions::{PyOSError, PyValueError},
@@ -17,6 +17,8 @@ import_exception!(dos_cluster._errors, Fenced);
 import_exception!(dos_cluster._errors, FileChanged);
 import_exception!(dos_cluster._errors, NotPermitted);
 import_exception!(dos_cluster._errors, OutcomeUnknown);
+import_exception!(dos_cluster._errors, Released);
+import_exception!(dos_cluster._errors, Rewound);
 import_exception!(dos_cluster._errors, RolledBack);
 import_exception!(dos_cluster._errors, Timeout);
 import_exception!(dos_cluster._errors, Unavailable);
@@ -31,6 +33,9 @@ pub(crate) fn exception(error: impl Into<JobError>) -> PyErr {
         _ => return Error::new_err(text),
     };
 
+    if let Some(Rejected::Released { first, .. }) = error.rejected() {
+        return going_on_at(Released::new_err(text), first);
+    }
     let is_fenced = matches!(
         error.rejected(),
         Some(
@@ -48,6 +53,7 @@ pub(crate) fn exception(error: impl Into<JobError>) -> PyErr {
         _ if is_fenced => Fenced::new_err(text),
         ClientError::Superseded { .. } => Fenced::new_err(text),
         ClientError::JournalCut { .. } => RolledBack::new_err(text),
+        ClientError::Rewound { valid, .. } => going_on_at(Rewound::new_err(text), valid),
         ClientError::BadRequest { .. } => PyValueError::new_err(text),
         ClientError::Local { source, .. } => PyOSError::new_err((source.raw_os_error(), text)),
         // A restore that has failed for another reason than an outage would fail again.
@@ -56,6 +62,15 @@ pub(crate) fn exception(error: impl Into<JobError>) -> PyErr {
         _ if is_outage => Unavailable::new_err(text),
         _ => Error::new_err(text),
     }
+}
+
+/// Tells in an exception where a consumer can go on.
+fn going_on_at(error: PyErr, cursor: &Cursor) -> PyErr {
+    let set = Python::attach(|py| {
+        error.value(py).setattr("position", cursor.offset().0)?;
+        error.value(py).setattr("cursor", cursor.to_string())
+    });
+    set.err().unwrap_or(error)
 }
 
 pub(crate) fn bad_value(why: impl Display) -> PyErr {

@@ -1,20 +1,21 @@
 //! An iterator over the confirmed bytes of a raw journal.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering::SeqCst},
-};
+use std::sync::Arc;
 
 use dos_cluster::{
-    client::{Client, ClientError, Consumer},
-    domain::{JournalRef, Offset},
+    client::{Chunk, Client, ClientError, Consumer},
+    domain::{Cursor, JournalRef},
 };
 use pyo3::prelude::*;
-use tokio::{sync::Mutex, task::JoinSet};
+use tokio::{
+    sync::{Mutex, watch},
+    task::JoinSet,
+};
 
 use crate::{
     arguments::Seconds,
     call::{Call, query},
+    job::Checkpoint,
     runtime::Handle,
 };
 
@@ -23,7 +24,23 @@ const CHUNK_BYTES_MAX: usize = 4 << 20;
 struct Reader {
     consumer: Consumer,
     /// The next chunk. A wait that is given up leaves the fetch running, so short waits add up.
-    fetch: JoinSet<Result<Vec<u8>, ClientError>>,
+    fetch: JoinSet<Result<Chunk, ClientError>>,
+}
+
+/// Becomes the `Chunk` of `_chunk.py`.
+struct Fetched(Chunk);
+
+impl<'py> IntoPyObject<'py> for Fetched {
+    type Target = PyAny;
+    type Output = Bound<'py, PyAny>;
+    type Error = PyErr;
+
+    fn into_pyobject(self, py: Python<'py>) -> PyResult<Self::Output> {
+        let class = py.import("dos_cluster._chunk")?.getattr("Chunk")?;
+        let chunk = class.call1((self.0.bytes,))?;
+        chunk.setattr("checkpoint", Checkpoint(self.0.checkpoint))?;
+        Ok(chunk)
+    }
 }
 
 /// Yields a journal's bytes as the job confirms them, with `for` or `async for`. It never ends.
@@ -34,7 +51,7 @@ pub(crate) struct Follower {
     /// Locked while a chunk is awaited.
     reader: Handle<Mutex<Reader>>,
     journal: JournalRef,
-    position: Arc<AtomicU64>,
+    cursor: Arc<watch::Sender<Cursor>>,
     timeout: Option<Seconds>,
 }
 
@@ -42,7 +59,7 @@ impl Follower {
     pub(crate) fn new(
         client: &Client,
         journal: JournalRef,
-        start: u64,
+        start: Cursor,
         timeout: Option<Seconds>,
     ) -> Self {
         Self {
@@ -54,49 +71,50 @@ impl Follower {
                 }),
             ),
             journal,
-            position: Arc::new(start.into()),
+            cursor: Arc::new(watch::Sender::new(start)),
             timeout,
         }
     }
 
-    fn next(&self) -> PyResult<Call<Vec<u8>>> {
-        let (reader, journal, position) = (
-            self.reader.get()?,
-            self.journal.clone(),
-            self.position.clone(),
-        );
+    fn next(&self) -> PyResult<Call<Fetched>> {
+        let (reader, journal) = (self.reader.get()?, self.journal.clone());
+        let cursor = self.cursor.clone();
         Ok(query(async move {
             let mut reader = reader.lock().await;
             if reader.fetch.is_empty() {
-                let (consumer, from) = (reader.consumer.clone(), Offset(position.load(SeqCst)));
-                reader.fetch.spawn(async move {
-                    consumer
-                        .next_confirmed(&journal, from, CHUNK_BYTES_MAX)
-                        .await
-                });
+                let (consumer, from) = (reader.consumer.clone(), cursor.borrow().clone());
+                let next =
+                    async move { consumer.next_chunk(&journal, &from, CHUNK_BYTES_MAX).await };
+                reader.fetch.spawn(next);
             }
 
             let fetched = reader.fetch.join_next().await.expect("a fetch was begun");
             let chunk = fetched.expect("a fetch is aborted only with its follower")?;
-            position.fetch_add(chunk.len() as u64, SeqCst);
-            Ok(chunk)
+            cursor.send_replace(chunk.cursor.clone());
+            Ok(Fetched(chunk))
         }))
     }
 }
 
 #[pymethods]
 impl Follower {
-    /// The offset after the last chunk. Pass it to `Cluster.follow` to continue from there.
+    /// The place after the last chunk. Store it, and pass it to `Cluster.follow` to continue there.
+    #[getter]
+    fn cursor(&self) -> String {
+        self.cursor.borrow().to_string()
+    }
+
+    /// The offset after the last chunk. Unlike `cursor`, it is refused as a start after a rewind.
     #[getter]
     fn position(&self) -> u64 {
-        self.position.load(SeqCst)
+        self.cursor.borrow().offset().0
     }
 
     fn __iter__(this: Py<Self>) -> Py<Self> {
         this
     }
 
-    fn __next__(&self, py: Python<'_>) -> PyResult<Vec<u8>> {
+    fn __next__(&self, py: Python<'_>) -> PyResult<Fetched> {
         self.next()?.wait(py, self.timeout)
     }
 

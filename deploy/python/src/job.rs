@@ -176,7 +176,8 @@ impl Job {
     /// Fences the worker's earlier process, and restores the recovery line into `directory`.
     ///
     /// The directory must be missing, empty or this worker's; all its content is replaced. If the
-    /// worker has run before, the other workers get `RolledBack`, and must resume too.
+    /// worker has run before, the other workers get `RolledBack`, and must resume too. While the
+    /// job is stopped, the call waits.
     ///
     /// Checkpoints save the whole directory, except for the patterns in `exclude`. With
     /// `scan=False`, they save only the changes that were made with the worker's methods.

@@ -14,8 +14,8 @@ use tokio::sync::Mutex;
 
 use crate::{
     arguments::{self, Seconds},
-    call::{Call, change, nothing, query},
-    errors::bad_value,
+    call::{Call, change, nothing, query, refuse_in_handler},
+    errors::{bad_value, exception},
     gate::Gate,
     runtime::Handle,
 };
@@ -42,7 +42,7 @@ impl Stream {
         }
     }
 
-    pub(crate) fn end(&self) -> Offset {
+    fn end(&self) -> Offset {
         Offset(self.end.load(SeqCst))
     }
 
@@ -67,7 +67,7 @@ impl Stream {
         Ok(end.0)
     }
 
-    pub(crate) async fn sync(&self, offset: Offset) -> Result<u64, JobError> {
+    async fn sync(&self, offset: Offset) -> Result<u64, JobError> {
         let mut watch = self.watch.clone();
         let waited = self
             .watch
@@ -171,6 +171,22 @@ impl Journal {
         #[pyo3(from_py_with = arguments::optional_offset)] offset: Option<u64>,
     ) -> PyResult<Bound<'py, PyAny>> {
         self.syncing(offset)?.into_coroutine(py)
+    }
+
+    /// Gives up the bytes before `offset`, from the worker's next checkpoint on. Offsets stay.
+    ///
+    /// The cluster frees them once no checkpoint or savepoint that it keeps needs them.
+    fn release(&self, #[pyo3(from_py_with = arguments::offset)] offset: u64) -> PyResult<()> {
+        refuse_in_handler()?;
+        let stream = self.stream()?;
+        stream.gate.check()?;
+        let worker = stream.worker.as_ref().ok_or_else(|| {
+            bad_value("a checkpoint releases bytes, so open the journal with `Worker.open_journal`")
+        })?;
+        let worker = worker.upgrade();
+        let worker = worker.ok_or_else(|| bad_value("the journal's worker is closed"))?;
+        let name = &stream.watch.journal().journal;
+        worker.release(name, Offset(offset)).map_err(exception)
     }
 
     /// Syncs the journal, and closes it.

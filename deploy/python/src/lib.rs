@@ -4,6 +4,7 @@
 mod arguments;
 mod call;
 mod cluster;
+mod coroutine;
 mod errors;
 mod follower;
 mod gate;

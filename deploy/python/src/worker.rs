@@ -23,7 +23,7 @@ use crate::{
     runtime::{Handle, runtime},
 };
 
-/// The raw journals that checkpoints cover.
+/// The open raw journals, which all `Journal`s of the same name share.
 #[derive(Default)]
 struct Streams {
     open: Mutex<BTreeMap<JournalName, Arc<Stream>>>,
@@ -85,16 +85,10 @@ impl Worker {
     }
 
     fn checkpointing(&self, gate: Option<Gate>) -> PyResult<Call<Checkpoint>> {
-        let (worker, streams) = (self.later()?, self.streams.get()?);
+        let worker = self.later()?;
         Ok(change(async move {
             let (worker, _closed) = (worker()?, gate.as_ref().map(Gate::close));
-            let (streams, mut covered) = (streams.open().clone(), BTreeMap::new());
-            for (name, stream) in streams {
-                let end = stream.end();
-                stream.sync(end).await?;
-                covered.insert(name, end);
-            }
-            worker.checkpoint_covering(covered).await.map(Checkpoint)
+            worker.checkpoint().await.map(Checkpoint)
         }))
     }
 

@@ -1,6 +1,7 @@
 //! `dos-cluster job`: lists and removes jobs, and changes their settings.
 
 mod bookmark;
+mod control;
 pub(super) mod expiry;
 mod rewind;
 pub(super) mod rollback;
@@ -24,7 +25,7 @@ use crate::{
     pb,
 };
 
-/// Show, bookmark, roll back or remove jobs; set retention, limits
+/// Show, stop, bookmark, roll back or remove jobs; set limits
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -55,6 +56,18 @@ enum Verb {
         floor: FloorArguments,
     },
     Set(set::Set),
+    /// Fence all workers of a job, and keep them from going on until `job start`
+    ///
+    /// No data changes. Workers that call `job.resume` wait there, and say why. Programs under `run` are stopped, and the command waits
+    /// for that. The writes of any other worker are refused. You can still read, bookmark, rewind and restore the job.
+    #[command(after_help = "Example:\n  dos-cluster job stop wordcount")]
+    Stop(control::JobControl),
+    /// Let a stopped job go on
+    ///
+    /// Workers that wait in `job.resume` continue at the recovery line. All programs under `run` are started, and the command waits
+    /// until they serve.
+    #[command(after_help = "Example:\n  dos-cluster job start wordcount")]
+    Start(control::JobControl),
     Rollback(rollback::Rollback),
     Bookmark(bookmark::Bookmark),
     Rewind(rewind::Rewind),
@@ -113,11 +126,16 @@ struct JobRow {
     max_bytes: Option<u64>,
     /// Whether the user has said that the workers do not depend on each other.
     independent: bool,
+    /// Who has stopped the job; `null` unless it is stopped.
+    stopped_by: Option<String>,
 }
 
 const COLUMNS: &[Column<JobRow>] = &[
     ("job", |row| row.job.clone()),
-    ("workers", |row| row.workers.to_string()),
+    ("workers", |row| match row.stopped_by {
+        Some(_) => format!("{} stopped", row.workers),
+        None => row.workers.to_string(),
+    }),
     ("journals", |row| row.journals.to_string()),
     ("bytes", |row| row.bytes.to_string()),
     ("line", |row| or_dash(row.line.as_ref())),
@@ -142,6 +160,7 @@ impl JobRow {
             archive: archived(stat.archives_run_only),
             max_bytes: stat.max_bytes,
             independent: stat.is_independent,
+            stopped_by: stat.stop.map(|it| it.by),
         }
     }
 
@@ -167,6 +186,8 @@ impl Job {
             Verb::List { floor } => list(context, floor).await,
             Verb::Show { job, floor } => show(context, &job, floor).await,
             Verb::Set(it) => Box::pin(it.run(context)).await,
+            Verb::Stop(it) => Box::pin(it.run(context, true)).await,
+            Verb::Start(it) => Box::pin(it.run(context, false)).await,
             Verb::Rollback(it) => Box::pin(it.run(context)).await,
             Verb::Bookmark(it) => Box::pin(it.run(context)).await,
             Verb::Rewind(it) => Box::pin(it.run(context)).await,
@@ -198,6 +219,10 @@ async fn show(context: &Context, job: &JobName, floor: FloorArguments) -> Result
         let workers = match row.independent {
             true => format!("{workers}, independent of each other"),
             false => workers,
+        };
+        let workers = match &row.stopped_by {
+            Some(by) => format!("{workers}, stopped by {by}"),
+            None => workers,
         };
         let whose = if row.keeps_defaults {
             ", the default"

@@ -118,7 +118,7 @@ impl Rewind {
         options.consent = consent::for_rollback(self.yes);
         options.consent.discard = true;
         let done = rollback::roll_back(context, client, job, options).await?;
-        rollback::show(context, job, done)
+        rollback::show(context, job, done).await
     }
 
     async fn ask(&self, context: &Context, question: &str) -> Result<(), Failure> {

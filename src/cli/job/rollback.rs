@@ -90,7 +90,7 @@ impl Rollback {
             }
         }
         let done = roll_back(context, &client, &self.job, options).await?;
-        show(context, &self.job, done)
+        show(context, &self.job, done).await
     }
 }
 
@@ -174,7 +174,7 @@ pub(in crate::cli) fn warn_of_rollback(context: &Context, rollback: &pb::RollBac
     }
 }
 
-pub(super) fn show(
+pub(super) async fn show(
     context: &Context,
     job: &JobName,
     done: pb::RollBackResponse,
@@ -212,11 +212,20 @@ pub(super) fn show(
     })?;
 
     if shown.done {
-        context.output.talk(&format!(
-            "next, on each worker's host: dos-cluster restore --job={} --worker WORKER --rollback {} --to DIR",
-            quoted(job.as_str()),
-            shown.rollback_epoch
-        ));
+        let details = context.client()?.job_details(job).await.unwrap_or_default();
+        let name = quoted(job.as_str());
+        if details.stop.is_some() {
+            context.output.talk(&format!(
+                "the job stays stopped until: dos-cluster job start {name}"
+            ));
+        }
+        context.output.talk(&match details.resumes_itself {
+            Some(true) => "the workers resume by themselves".into(),
+            _ => format!(
+                "next, on each worker's host: dos-cluster restore --job={name} --worker WORKER --rollback {} --to DIR",
+                shown.rollback_epoch
+            ),
+        });
     }
     Ok(Exit::Done)
 }

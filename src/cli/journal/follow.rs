@@ -6,9 +6,12 @@ use bytes::Bytes;
 
 use super::is_unknown;
 use crate::{
-    client::{Client, ClientError, Floor, JournalReader},
+    client::{
+        Client, ClientError, Floor, JournalReader,
+        consumer::{check_cursor, confirmed_end},
+    },
     console::Context,
-    domain::{JournalRef, Offset},
+    domain::{Cursor, JournalRef, Offset, Rejected},
     env::time::{self, Instant},
     pb,
 };
@@ -57,6 +60,12 @@ pub(super) struct Follower<'a> {
     journal: &'a JournalRef,
     /// Everything before this offset was returned.
     at: Offset,
+    /// The same with the journal's cuts, once it was found. Until then, where the user wants to begin.
+    cursor: Cursor,
+    /// Whether bytes that a rollback may discard are wanted too.
+    unconfirmed: bool,
+    /// Where the reader's confirmed bytes end, if only those are wanted.
+    confirmed_end: Option<Offset>,
     returned: Returned,
     /// Reads what was there when the follower last looked.
     reader: Option<JournalReader>,
@@ -79,13 +88,18 @@ impl<'a> Follower<'a> {
         context: &'a Context,
         client: &'a Client,
         journal: &'a JournalRef,
-        from: Offset,
+        cursor: Cursor,
+        unconfirmed: bool,
     ) -> Self {
+        let from = cursor.offset();
         Self {
             context,
             client,
             journal,
             at: from,
+            cursor,
+            unconfirmed,
+            confirmed_end: None,
             returned: Returned {
                 from,
                 ..Returned::default()
@@ -130,10 +144,20 @@ impl<'a> Follower<'a> {
                 self.reader.insert(reader)
             }
         };
-        let Some((at, bytes)) = reader.next().await? else {
+        let wanted = self
+            .confirmed_end
+            .map_or(u64::MAX, |it| it.0.saturating_sub(self.at.0));
+        if wanted == 0 {
+            return Ok(None);
+        }
+        let Some((at, mut bytes)) = reader.next().await? else {
             return Ok(None);
         };
+        bytes.truncate(usize::try_from(wanted).unwrap_or(usize::MAX));
         self.at = at.advance(bytes.len()).unwrap_or(at);
+        if let Some(found) = self.found.as_ref().filter(|_| self.confirmed_end.is_some()) {
+            self.cursor = found.cursor(self.at);
+        }
         self.returned.add(&bytes);
         Ok(Some(bytes))
     }
@@ -147,13 +171,33 @@ impl<'a> Follower<'a> {
         let cut = || ClientError::JournalCut {
             journal: self.journal.clone(),
         };
-        let reader = opened.await.map_err(|error| match error {
+        let reader = match opened.await {
             // It ended here, or later, when it was last seen.
-            ClientError::BadRequest { .. } if self.found.is_some() => cut(),
-            error => error,
-        })?;
+            Err(ClientError::BadRequest { .. }) if self.found.is_some() => {
+                let now = self.client.stat(self.journal, Floor::Linearizable).await?;
+                if self.confirmed_end.is_some() {
+                    check_cursor(self.journal, &now.stat.unwrap_or_default(), &self.cursor)?;
+                }
+                return Err(cut());
+            }
+            opened => opened?,
+        };
         let stat = reader.header().and_then(|header| header.stat.clone());
-        if let (Some(found), Some(now)) = (&self.found, &stat)
+        let confirmed = stat
+            .as_ref()
+            .filter(|it| !self.unconfirmed && it.awaits_checkpoints());
+        if let Some(now) = stat
+            .as_ref()
+            .filter(|_| confirmed.is_some() || !self.cursor.is_plain())
+        {
+            check_cursor(self.journal, now, &self.cursor)?;
+        }
+        let end = confirmed.map(|it| confirmed_end(self.journal, it, self.at));
+        self.confirmed_end = end.transpose()?;
+
+        // A rollback to the recovery line leaves the confirmed bytes as they are.
+        let has_only_confirmed = confirmed.is_some() && self.cursor.offset() == self.at;
+        if let (Some(found), Some(now), false) = (&self.found, &stat, has_only_confirmed)
             && !found.goes_on(now, self.at.0)
         {
             return Err(cut());
@@ -175,7 +219,7 @@ impl<'a> Follower<'a> {
         let cluster = self.client.status().await?.cluster_id;
         let returned = &self.returned;
         let wants_all = cluster != returned.cluster || returned.is_due();
-        let own_from = Offset(now.folded.map_or(0, |folded| folded.own_from));
+        let own_from = Offset(now.folded.map_or(now.first, |folded| folded.own_from));
         let (from, wanted) = if wants_all && own_from <= returned.from {
             (returned.from, returned.crc32c)
         } else {
@@ -195,6 +239,9 @@ impl<'a> Follower<'a> {
             let mut reader = match read.await {
                 // The journal has been cut since `now`, and no longer reaches up to here.
                 Err(ClientError::BadRequest { .. }) => return Ok(false),
+                Err(error) if matches!(error.rejected(), Some(Rejected::Released { .. })) => {
+                    return Ok(true); // freed just now: there is nothing left to compare
+                }
                 read => read?,
             };
             let stat = reader.header().and_then(|header| header.stat.as_ref());

@@ -9,7 +9,7 @@ use crate::{
         arguments::{FloorArguments, Scope, journal_name, kind_name},
         fields,
     },
-    domain::{Epoch, JournalRef, Rejected},
+    domain::{Epoch, JournalRef, Offset, Rejected},
     pb,
 };
 
@@ -93,6 +93,10 @@ Exit code 4 if a checkpoint still needs the journal, or if --epoch is not the wo
 struct Stat {
     #[serde(flatten)]
     row: JournalRow,
+    /// The first offset that can be read.
+    first: u64,
+    /// The cursor after the confirmed bytes; `null` unless it is a raw journal of a job with checkpoints.
+    confirmed: Option<String>,
     applied_index: u64,
     stale: bool,
 }
@@ -193,14 +197,20 @@ async fn stat(
     floor: FloorArguments,
 ) -> Result<Exit, Failure> {
     let answer = context.client()?.stat(journal, floor.floor()).await?;
+    let found = answer.stat.unwrap_or_default();
+    let confirmed = found.confirmed.as_ref().filter(|it| it.awaits_checkpoints);
     let stat = Stat {
-        row: JournalRow::of(&answer.stat.unwrap_or_default()),
+        row: JournalRow::of(&found),
+        first: found.first,
+        confirmed: confirmed.map(|it| found.cursor(Offset(it.end)).to_string()),
         applied_index: answer.applied_index,
         stale: answer.stale,
     };
     context.output.show(&stat, |stat| {
         let cells = COLUMNS.iter().map(|(name, cell)| (*name, cell(&stat.row)));
-        fields(&cells.collect::<Vec<_>>())
+        let first = (stat.first > 0).then(|| ("first", stat.first.to_string()));
+        let confirmed = stat.confirmed.clone().map(|it| ("confirmed", it));
+        fields(&cells.chain(first).chain(confirmed).collect::<Vec<_>>())
     })?;
     context
         .output

@@ -4,12 +4,16 @@ use clap::Args;
 
 use super::follow::Follower;
 use crate::{
-    client::{Client, ClientError, JournalReader},
+    client::{Client, ClientError, consumer::check_cursor},
     console::{Context, Exit, Failure, Progress, arguments::FloorArguments, output, signals},
-    domain::{JournalRef, Offset},
+    domain::{Cursor, JournalRef, Offset},
+    pb,
 };
 
-/// Write the verified bytes of a journal to stdout; by default, everything acknowledged so far
+/// Write the verified bytes of a journal to stdout
+///
+/// Of a raw journal of a job with checkpoints, these are the confirmed bytes, which the recovery line covers. Of any other, they are all
+/// that were acknowledged so far.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -21,17 +25,21 @@ Examples:
 With --follow it ends, with exit code 0, at Ctrl-C or when nobody reads its output any more. It waits for a journal that is not
 there yet, and through outages. Exit code 1 if the journal's end is cut off meanwhile, by a takeover, a truncation or the
 restore of a backup: part of what was written may be gone.
-Exit code 4 if an offset is beyond the journal's end.")]
+Exit code 4 if an offset is beyond the journal's end or was released, or if confirmed bytes before --from may have been discarded.
+`journal stat` shows a cursor, which stays valid unless they were.")]
 pub(in super::super) struct Read {
     /// The journal
     #[arg(value_name = "JOB/WORKER/JOURNAL")]
     journal: JournalRef,
-    /// Offset of the first byte
-    #[arg(long, value_name = "OFFSET", default_value_t = 0)]
-    from: u64,
-    /// Offset after the last byte [default: the journal's end]
+    /// Offset of the first byte, or a cursor
+    #[arg(long, value_name = "OFFSET", default_value = "0")]
+    from: Cursor,
+    /// Offset after the last byte, or a cursor [default: the journal's end]
     #[arg(long, value_name = "OFFSET")]
-    to: Option<u64>,
+    to: Option<Cursor>,
+    /// Also print the bytes that are not confirmed yet, and that a rollback may discard
+    #[arg(long)]
+    unconfirmed: bool,
     /// Keep printing new data as it is appended, polling four times a second
     #[arg(long, conflicts_with_all = ["to", "stale", "min_index"])]
     follow: bool,
@@ -41,8 +49,8 @@ pub(in super::super) struct Read {
 
 impl Read {
     pub(super) async fn run(self, context: &Context) -> Result<Exit, Failure> {
-        if let Some(to) = self.to.filter(|to| *to < self.from) {
-            let from = self.from;
+        let (from, to) = self.range();
+        if let Some(to) = to.filter(|to| *to < from) {
             return Err(Failure::usage(format!(
                 "cannot read from offset {from} to offset {to}: the end is before the start"
             )));
@@ -51,7 +59,6 @@ impl Read {
         if self.follow {
             return self.follow(context, &client).await;
         }
-        let (from, to) = (Offset(self.from), self.to.map(Offset));
         let opened = client
             .read(&self.journal, from, to, self.floor.floor())
             .await;
@@ -59,31 +66,75 @@ impl Read {
             Ok(reader) => reader,
             Err(error) => return Err(self.not_opened(&client, error).await),
         };
+        let stat = reader.header().and_then(|it| it.stat.clone());
+        let last = self.end(context, &stat.unwrap_or_default())?;
         if let Some(header) = reader.header() {
             context
                 .output
                 .say_if_stale(header.stale, header.applied_index);
         }
-        let progress = self.progress(&reader);
+        let progress = output::stdout_is_a_file()
+            .then(|| Progress::bytes(last.since(from), format!("read {}", self.journal)));
         let mut end = from;
-        loop {
+        while end < last {
             let piece = reader.next().await.map_err(|error| {
                 Failure::from(error).after(&format!("the output is correct up to offset {end}"))
             })?;
-            let Some((at, bytes)) = piece else {
-                return Ok(Exit::Done);
+            let Some((at, mut bytes)) = piece else {
+                break;
             };
+            bytes.truncate(usize::try_from(last.since(at)).unwrap_or(usize::MAX));
             context.output.raw(&bytes)?;
             end = at.advance(bytes.len()).unwrap_or(at);
             if let Some(progress) = &progress {
                 progress.set(end.since(from));
             }
         }
+        Ok(Exit::Done)
+    }
+
+    fn range(&self) -> (Offset, Option<Offset>) {
+        (self.from.offset(), self.to.as_ref().map(Cursor::offset))
+    }
+
+    /// Where the output ends. Refuses a range with bytes that may not belong together.
+    fn end(&self, context: &Context, stat: &pb::JournalStat) -> Result<Offset, Failure> {
+        let (journal, (from, to)) = (&self.journal, self.range());
+        let only_confirmed = !self.unconfirmed && stat.awaits_checkpoints();
+        if only_confirmed || !self.from.is_plain() {
+            check_cursor(journal, stat, &self.from)?;
+        }
+        if let Some(to) = self.to.as_ref().filter(|it| !it.is_plain()) {
+            check_cursor(journal, stat, to)?;
+        }
+        let Some(confirmed) = stat.confirmed.as_ref().filter(|_| only_confirmed) else {
+            return Ok(to.unwrap_or(Offset(stat.tail)));
+        };
+
+        let end = Offset(confirmed.end);
+        let pending = format!(
+            "journal {journal} is confirmed up to offset {end}, and a rollback may discard the rest"
+        );
+        if to.unwrap_or(from) > end {
+            let failure = Failure::refused(format!("cannot read that range: {pending}"));
+            return Err(failure.try_next("--unconfirmed, to read it all the same"));
+        }
+        if to.is_none() && stat.tail > end.0 {
+            let note = format!("note: {pending}; --unconfirmed prints that too");
+            context.output.talk(&note);
+        }
+        Ok(to.unwrap_or(end))
     }
 
     async fn follow(&self, context: &Context, client: &Client) -> Result<Exit, Failure> {
         let stop = signals::stop_signal()?;
-        let mut journal = Follower::new(context, client, &self.journal, Offset(self.from));
+        let mut journal = Follower::new(
+            context,
+            client,
+            &self.journal,
+            self.from.clone(),
+            self.unconfirmed,
+        );
         let print = async {
             loop {
                 match journal.next().await {
@@ -99,23 +150,23 @@ impl Read {
         }
     }
 
-    /// A progress bar, if stdout goes to a file: anywhere else it would be mixed with the bytes, or with the output of their
-    /// reader.
-    fn progress(&self, reader: &JournalReader) -> Option<Progress> {
-        let tail = reader.header()?.stat.as_ref()?.tail;
-        let total = self.to.unwrap_or(tail).saturating_sub(self.from);
-        output::stdout_is_a_file().then(|| Progress::bytes(total, format!("read {}", self.journal)))
-    }
-
     /// The failure to open the read. For a range beyond the end, a node only says that the request is bad; this adds where the
     /// journal ends.
     async fn not_opened(&self, client: &Client, error: ClientError) -> Failure {
         if matches!(error, ClientError::BadRequest { .. })
             && let Ok(answer) = client.stat(&self.journal, self.floor.floor()).await
             && let Some(stat) = answer.stat
-            && let Some(failure) = behind_the_end(&self.journal, self.from, self.to, stat.tail)
         {
-            return failure;
+            let (from, to) = self.range();
+            let to = to.map(|it| it.0);
+            if stat.awaits_checkpoints()
+                && let Err(rewound) = check_cursor(&self.journal, &stat, &self.from)
+            {
+                return rewound.into();
+            }
+            if let Some(failure) = behind_the_end(&self.journal, from.0, to, stat.tail) {
+                return failure;
+            }
         }
         error.into()
     }

@@ -182,6 +182,8 @@ struct JournalRow {
     bytes: u64,
     records: u64,
     unknown_records: u64,
+    /// The worker has released the bytes before this offset.
+    released: u64,
     /// Bytes from each member, by client address.
     members: BTreeMap<String, u64>,
 }
@@ -369,6 +371,13 @@ async fn say_if_it_runs_again(context: &Context, client: &Client, worker: &Worke
 fn verdict(context: &Context, summaries: &[Summary]) -> Result<Exit, Failure> {
     for summary in summaries {
         say_torn(context, summary);
+        for row in summary.journals.iter().filter(|it| it.released > 0) {
+            context.output.talk(&format!(
+                "note: the worker has released journal {} up to offset {}, so its file has zeros \
+                 before that",
+                row.journal, row.released
+            ));
+        }
         if let Some(legacy) = &summary.legacy {
             legacy.say(context, &summary.worker);
         }
@@ -489,6 +498,7 @@ impl Summary {
                     bytes: journal.bytes,
                     records: journal.records,
                     unknown_records: journal.unknown_records,
+                    released: journal.released.0,
                     members: journal.members,
                 })
                 .collect(),

@@ -149,12 +149,42 @@ pub struct AppendStream {
     piece_bytes: usize,
     opened_at: Offset,
     end: Offset,
-    task: AbortHandle,
+    /// `None` if a [`KeptStream`] has it.
+    task: Option<Sending>,
+    /// The end of the last append that has returned.
+    appended: Arc<AtomicU64>,
 }
 
-impl Drop for AppendStream {
+/// The task that sends a stream's bytes. It ends when this is dropped.
+#[derive(Debug)]
+struct Sending(AbortHandle);
+
+impl Drop for Sending {
     fn drop(&mut self) {
-        self.task.abort();
+        self.0.abort();
+    }
+}
+
+/// Keeps a stream sending its last bytes after its writer has dropped it.
+#[derive(Debug)]
+pub(super) struct KeptStream {
+    _task: Option<Sending>,
+    appended: Arc<AtomicU64>,
+    pub(super) watch: AppendWatch,
+}
+
+impl KeptStream {
+    pub(super) fn of(stream: &mut AppendStream) -> Self {
+        Self {
+            _task: stream.task.take(),
+            appended: stream.appended.clone(),
+            watch: stream.watch(),
+        }
+    }
+
+    /// The end of the last append that has returned.
+    pub(super) fn end(&self) -> Offset {
+        Offset(self.appended.load(Ordering::SeqCst))
     }
 }
 
@@ -220,7 +250,7 @@ impl AppendStream {
             makes_room,
             backoff: Backoff::of_streams(),
         };
-        let task = task::spawn(driver.run()).abort_handle();
+        let task = Some(Sending(task::spawn(driver.run()).abort_handle()));
         let mut stream = Self {
             journal: journal.clone(),
             queue: Some(queue),
@@ -230,9 +260,11 @@ impl AppendStream {
             opened_at: Offset::ZERO,
             end: Offset::ZERO,
             task,
+            appended: Arc::default(),
         };
         stream.opened_at = watch.opened().await?;
         stream.end = stream.opened_at;
+        stream.appended.store(stream.end.0, Ordering::SeqCst);
         Ok(stream)
     }
 
@@ -271,6 +303,7 @@ impl AppendStream {
             }
             self.end = Offset(self.end.0.saturating_add(bytes as u64));
         }
+        self.appended.store(self.end.0, Ordering::SeqCst);
         Ok(self.end)
     }
 

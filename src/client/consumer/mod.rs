@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     codec::wire::checkpoint_id_from_pb,
-    domain::{CheckpointId, JobName, JournalRef, Offset},
+    domain::{CheckpointId, Cursor, JobName, JournalRef, Offset},
     env::{sync::Mutex, time},
     pb,
 };
@@ -25,13 +25,33 @@ const WAIT_SLICE: Duration = Duration::from_secs(5);
 /// The pause while there is nothing to wait on, because the job has not begun, for example.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// Reads journals by offset. Unlike [`Client::read`], it remembers its last reads, and refuses to
-/// continue after bytes that a rollback has discarded. Clones share that memory.
+/// Reads raw journals. Unlike [`Client::read`], it refuses to continue after bytes that a rollback
+/// has discarded. Clones share the memory of the last reads.
 #[derive(Debug, Clone)]
 pub struct Consumer {
     client: Client,
     /// The most recently read journal comes first.
     seen: Arc<Mutex<VecDeque<(JournalRef, Seen)>>>,
+}
+
+/// Confirmed bytes of a journal.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Chunk {
+    /// They end where a checkpoint does, unless there were more than the caller has allowed.
+    pub bytes: Vec<u8>,
+    /// The confirmed checkpoint that covers them.
+    pub checkpoint: CheckpointId,
+    /// The place after them. Store it in the same transaction as their effects.
+    pub cursor: Cursor,
+}
+
+/// Which bytes a read returns.
+#[derive(Clone, Copy)]
+enum Extent {
+    Usual,
+    Confirmed,
+    Durable,
 }
 
 impl Consumer {
@@ -44,65 +64,78 @@ impl Consumer {
         }
     }
 
-    /// Returns the durable bytes from `from` on, at most `bytes_max`. A rollback may discard them.
+    /// Returns the bytes from `from` on, at most `bytes_max`. Of a job with checkpoints, these are
+    /// only the confirmed ones. But a client that has [resumed](super::Job::resume) one of the job's
+    /// workers rolls back with the job, and gets all durable bytes.
     ///
     /// # Errors
-    /// `JournalCut` if an earlier read has returned bytes before `from` that are gone; or as
-    /// [`Client::read`].
+    /// As [`Consumer::read_confirmed`].
     pub async fn read(
         &self,
         journal: &JournalRef,
-        from: Offset,
+        from: impl Into<Cursor>,
         bytes_max: usize,
     ) -> Result<Vec<u8>, ClientError> {
-        Box::pin(self.read_some(journal, (from, bytes_max), false)).await
+        let read = self.read_some(journal, (from.into(), bytes_max), Extent::Usual);
+        Ok(Box::pin(read).await?.bytes)
     }
 
-    /// The same, but only bytes that the recovery line covers. Only a rollback to an earlier
-    /// checkpoint, such as a savepoint's, discards those.
+    /// The same, but all durable bytes. A rollback may discard them.
     ///
     /// # Errors
-    /// `Refused` at the end of a journal that was removed, alone or with its job; or as
-    /// [`Consumer::read`].
+    /// `JournalCut` if an earlier read has returned bytes before `from` that are gone; `Rejected`
+    /// with `Released` before the journal's first offset; or as [`Client::read`].
+    pub async fn read_unconfirmed(
+        &self,
+        journal: &JournalRef,
+        from: impl Into<Cursor>,
+        bytes_max: usize,
+    ) -> Result<Vec<u8>, ClientError> {
+        let read = self.read_some(journal, (from.into(), bytes_max), Extent::Durable);
+        Ok(Box::pin(read).await?.bytes)
+    }
+
+    /// The same, but only bytes that the recovery line covers. Only a rewind, or a restore of the
+    /// cluster, discards those.
+    ///
+    /// # Errors
+    /// `Rewound` if that has happened to bytes before `from`; `Refused` at the end of a journal that
+    /// was removed, alone or with its job; or as [`Consumer::read_unconfirmed`].
     pub async fn read_confirmed(
         &self,
         journal: &JournalRef,
-        from: Offset,
+        from: impl Into<Cursor>,
         bytes_max: usize,
     ) -> Result<Vec<u8>, ClientError> {
-        Box::pin(self.read_some(journal, (from, bytes_max), true)).await
+        let read = self.read_some(journal, (from.into(), bytes_max), Extent::Confirmed);
+        Ok(Box::pin(read).await?.bytes)
     }
 
     /// The same, but waits until there are such bytes, through any outage. At offset 0, it also
     /// waits for the journal to be created. Cancelling this loses nothing.
     ///
     /// # Errors
-    /// As [`Consumer::read`].
-    pub async fn next_confirmed(
+    /// As [`Consumer::read_confirmed`].
+    pub async fn next_chunk(
         &self,
         journal: &JournalRef,
-        from: Offset,
+        from: &Cursor,
         bytes_max: usize,
-    ) -> Result<Vec<u8>, ClientError> {
+    ) -> Result<Chunk, ClientError> {
         let (job, mut reminder, mut awaited) = (&journal.owner.job, Reminder::new(), None);
+        let wanted = || (from.clone(), bytes_max.max(1));
         loop {
-            let found = through_outages(|| async {
-                let (line, _) = self.line(job).await?;
-                Ok((
-                    line,
-                    self.read_confirmed(journal, from, bytes_max.max(1)).await?,
-                ))
-            });
+            let found = through_outages(|| self.read_some(journal, wanted(), Extent::Confirmed));
             let line = match found.await {
-                Ok((line, bytes)) if bytes.is_empty() => line.unwrap_or_default(),
+                Ok(chunk) if chunk.bytes.is_empty() => chunk.checkpoint,
                 Err(error)
-                    if from == Offset::ZERO && awaited.is_none() && error.is_unknown_name() =>
+                    if from.offset().0 == 0 && awaited.is_none() && error.is_unknown_name() =>
                 {
                     reminder.remind(|| format!("journal {journal} to be created"));
                     time::sleep(LOOK_EVERY).await;
                     continue;
                 }
-                found => return found.map(|(_, bytes)| bytes),
+                found => return found,
             };
 
             // The next round finds out what this wait has ended for, and reports any error.
@@ -129,37 +162,78 @@ impl Consumer {
     async fn read_some(
         &self,
         journal: &JournalRef,
-        (from, bytes_max): (Offset, usize),
-        only_confirmed: bool,
-    ) -> Result<Vec<u8>, ClientError> {
+        (from, bytes_max): (Cursor, usize),
+        extent: Extent,
+    ) -> Result<Chunk, ClientError> {
         let mut stat = self.stat(journal).await?;
         loop {
-            let read = async {
-                self.check_continuation(journal, &stat, from).await?;
-                let end = match only_confirmed {
-                    true => self.confirmed_end(journal, from).await?,
-                    false => Offset(stat.tail),
-                };
-                let to = from.advance(bytes_max).map_or(end, |it| it.min(end));
-                self.fetch(journal, &stat, (from, to.max(from))).await
-            };
+            let read = self.read_at(journal, &stat, (&from, bytes_max), extent);
             let error = match read.await {
-                Ok(bytes) => {
-                    self.with_seen(journal, |it| {
-                        it.note_read(&stat, from, &bytes, !only_confirmed)
-                    });
-                    return Ok(bytes);
-                }
-                Err(error) if error.kind().is_outage() => return Err(error),
-                Err(error) => error,
+                Err(error) if !error.kind().is_outage() => error,
+                read => return read,
             };
 
-            // A truncation between the steps makes them fail.
+            // A truncation between the steps makes them fail, and so do freed bytes.
             let before = std::mem::replace(&mut stat, self.stat(journal).await?);
-            if before.is_uncut(&stat) {
+            if before.is_uncut(&stat) && before.first == stat.first {
                 return Err(error);
             }
         }
+    }
+
+    async fn read_at(
+        &self,
+        journal: &JournalRef,
+        stat: &pb::JournalStat,
+        (cursor, bytes_max): (&Cursor, usize),
+        extent: Extent,
+    ) -> Result<Chunk, ClientError> {
+        let is_own = {
+            let own_jobs = self.client.inner.own_jobs.lock();
+            own_jobs.contains(&journal.owner.job)
+        };
+        let only_confirmed = match extent {
+            Extent::Usual => !is_own && stat.awaits_checkpoints(),
+            Extent::Confirmed if stat.confirmed.is_none() => {
+                return Err(ClientError::Refused {
+                    what: format!("read the confirmed bytes of journal {journal}"),
+                    why: "a server runs release 0.6.0; upgrade the servers first".into(),
+                });
+            }
+            Extent::Confirmed => true,
+            Extent::Durable => false,
+        };
+
+        // The job's own workers take their offsets from the checkpoint that they resume at.
+        let from = cursor.offset();
+        if !cursor.is_plain() {
+            check_cursor(journal, stat, cursor)?;
+        } else if only_confirmed && !is_own {
+            let known = self.with_seen(journal, |it| it.cursor_at(from));
+            check_cursor(journal, stat, known.as_ref().unwrap_or(cursor))?;
+        }
+        self.check_continuation(journal, stat, from).await?;
+
+        let end = match only_confirmed {
+            true => confirmed_end(journal, stat, from)?,
+            false => Offset(stat.tail),
+        };
+        let to = from.advance(bytes_max).map_or(end, |it| it.min(end));
+        let bytes = self.fetch(journal, stat, (from, to.max(from))).await?;
+        let after = stat.cursor(to.max(from));
+        self.with_seen(journal, |it| {
+            it.note_read(stat, from, &bytes, !only_confirmed);
+            if only_confirmed && from <= end {
+                it.note_confirmed(after.clone());
+            }
+        });
+
+        let checkpoint = stat.confirmed.as_ref().and_then(|it| it.checkpoint);
+        Ok(Chunk {
+            bytes,
+            checkpoint: checkpoint_id_from_pb(checkpoint).unwrap_or_default(),
+            cursor: after,
+        })
     }
 
     async fn check_continuation(
@@ -169,17 +243,22 @@ impl Consumer {
         at: Offset,
     ) -> Result<(), ClientError> {
         let precondition = self.with_seen(journal, |it| it.precondition(stat, at));
+        let is_stored = (stat.first..=stat.tail).contains(&at.0);
         match &precondition {
+            // The read itself names the first offset.
+            _ if at.0 < stat.first => return Ok(()),
             // A reader that begins with an offset must notice a truncation while it waits there.
             Precondition::None => {
-                if at.0 <= stat.tail && !self.with_seen(journal, |it| it.leads_to(at)) {
-                    let from = Offset(at.0.saturating_sub(PRECEDING_BYTES));
+                if is_stored && !self.with_seen(journal, |it| it.leads_to(at)) {
+                    let from = Offset(at.0.saturating_sub(PRECEDING_BYTES).max(stat.first));
                     let before = self.fetch(journal, stat, (from, at)).await?;
                     self.with_seen(journal, |it| it.note_read(stat, from, &before, false));
                 }
                 return Ok(());
             }
-            Precondition::Bytes(before) if at.0 <= stat.tail => {
+            Precondition::Bytes(before) if is_stored => {
+                let stored = usize::try_from(at.0 - stat.first).unwrap_or(usize::MAX);
+                let before = &before[before.len().saturating_sub(stored)..];
                 let from = Offset(at.0 - before.len() as u64);
                 if self.fetch(journal, stat, (from, at)).await? == *before {
                     self.with_seen(journal, |it| it.note_read(stat, from, before, false));
@@ -201,7 +280,7 @@ impl Consumer {
         (from, to): (Offset, Offset),
     ) -> Result<Vec<u8>, ClientError> {
         let mut bytes = Vec::new();
-        if from == to && to.0 <= stat.tail {
+        if from == to && (stat.first..=stat.tail).contains(&to.0) {
             return Ok(bytes);
         }
 
@@ -219,63 +298,6 @@ impl Consumer {
         Ok(bytes)
     }
 
-    /// How far the recovery line covers a journal. Fails if nothing can ever follow `from`.
-    async fn confirmed_end(
-        &self,
-        journal: &JournalRef,
-        from: Offset,
-    ) -> Result<Offset, ClientError> {
-        let (worker, mut earlier) = (&journal.owner, None);
-        let covered = |it: &pb::CheckpointStat| {
-            let own = it
-                .offsets
-                .iter()
-                .find(|it| it.journal == journal.journal.as_str());
-            Offset(own.map_or(0, |it| it.offset))
-        };
-        loop {
-            let (line, is_job_removed) = self.line(&worker.job).await?;
-            if line == earlier {
-                return Ok(Offset::ZERO);
-            }
-
-            // IMPORTANT: an earlier listing could have checkpoints that were discarded since.
-            let listed =
-                self.client
-                    .list_checkpoints(&worker.job, Some(worker), Floor::Linearizable);
-            let id = |it: &pb::CheckpointStat| checkpoint_id_from_pb(it.id).ok();
-            let mut confirmed = listed.await?.checkpoints;
-            confirmed.retain(|it| id(it) <= line);
-            let Some(newest) = confirmed.iter().max_by_key(|it| id(it)) else {
-                // The line may have moved on, and its checkpoint expired.
-                earlier = line;
-                continue;
-            };
-
-            // A worker removes a journal by leaving it out of its checkpoints.
-            let end = confirmed.iter().map(covered).max().unwrap_or_default();
-            if from < end || !is_job_removed && covered(newest) == end {
-                return Ok(end);
-            }
-            let why = if is_job_removed {
-                "its job was removed"
-            } else {
-                "its worker has removed it"
-            };
-            return Err(ClientError::Refused {
-                what: format!("read more of journal {journal}"),
-                why: why.into(),
-            });
-        }
-    }
-
-    /// The recovery line, and whether the job is removed.
-    async fn line(&self, job: &JobName) -> Result<(Option<CheckpointId>, bool), ClientError> {
-        let answer = self.client.line(job, Floor::Linearizable).await?;
-        let line = checkpoint_id_from_pb(answer.line.or(answer.removed_line));
-        Ok((line.ok(), answer.removed_line.is_some()))
-    }
-
     async fn stat(&self, journal: &JournalRef) -> Result<pb::JournalStat, ClientError> {
         let answer = self.client.stat(journal, Floor::Linearizable).await?;
         Ok(answer.stat.unwrap_or_default())
@@ -291,6 +313,59 @@ impl Consumer {
         all.push_front(entry);
         all.truncate(JOURNALS_MAX);
         result
+    }
+}
+
+/// Refuses a cursor after confirmed bytes that were discarded, or may have been.
+pub(crate) fn check_cursor(
+    journal: &JournalRef,
+    stat: &pb::JournalStat,
+    cursor: &Cursor,
+) -> Result<(), ClientError> {
+    let Some(cuts) = stat.confirmed.as_ref().and_then(|it| it.cuts.as_ref()) else {
+        return Ok(());
+    };
+    match cuts.valid_part(cursor) {
+        Some(valid) if valid == cursor.offset() => Ok(()),
+        Some(valid) => Err(ClientError::Rewound {
+            journal: journal.clone(),
+            valid: cuts.cursor(valid),
+            is_certain: !cursor.is_plain(),
+        }),
+        None => Err(ClientError::Refused {
+            what: format!("read journal {journal} at {cursor}"),
+            why: "that cursor is of another journal, or of a removed one of this name; to read \
+                  this one, start at 0"
+                .into(),
+        }),
+    }
+}
+
+/// How far the recovery line covers a journal. Fails if nothing can ever follow `from`.
+pub(crate) fn confirmed_end(
+    journal: &JournalRef,
+    stat: &pb::JournalStat,
+    from: Offset,
+) -> Result<Offset, ClientError> {
+    let confirmed = stat.confirmed.clone().unwrap_or_default();
+    let why = match confirmed {
+        _ if from.0 < confirmed.end => None,
+        pb::Confirmed {
+            is_worker_removed: true,
+            ..
+        } => Some("its worker or its job was removed"),
+        pb::Confirmed {
+            is_journal_removed: true,
+            ..
+        } => Some("its worker has removed it"),
+        _ => None,
+    };
+    match why {
+        None => Ok(Offset(confirmed.end)),
+        Some(why) => Err(ClientError::Refused {
+            what: format!("read more of journal {journal}"),
+            why: why.into(),
+        }),
     }
 }
 

@@ -1,11 +1,15 @@
 //! Remembers the last bytes that were read of a journal, to notice when a rollback has replaced them.
 //!
-//! The servers count a journal's truncations, but do not keep their offsets. So after a truncation,
-//! a read that continues an earlier one first compares the bytes before its start.
+//! The servers count a journal's truncations, but keep their offsets only if confirmed bytes were
+//! lost. So after a truncation, a read that continues an earlier one first compares the bytes before
+//! its start.
 
 use std::collections::VecDeque;
 
-use crate::{domain::Offset, pb};
+use crate::{
+    domain::{Cursor, Offset},
+    pb,
+};
 
 /// Most bytes that are kept for the comparison.
 const KEPT_BYTES_MAX: usize = 1 << 20;
@@ -74,9 +78,22 @@ pub(super) struct Seen {
     current: Run,
     /// The newest comes first.
     earlier: VecDeque<Run>,
+    /// The end of the confirmed bytes that were read.
+    confirmed: Cursor,
 }
 
 impl Seen {
+    /// Makes a cursor of a plain offset that earlier reads of confirmed bytes have reached.
+    pub(super) fn cursor_at(&self, at: Offset) -> Option<Cursor> {
+        self.confirmed.back_to(at)
+    }
+
+    pub(super) fn note_confirmed(&mut self, end: Cursor) {
+        if self.cursor_at(end.offset()).as_ref() != Some(&end) {
+            self.confirmed = end;
+        }
+    }
+
     pub(super) fn precondition(&mut self, journal: &pb::JournalStat, at: Offset) -> Precondition {
         let id = (journal.id, journal.end_cuts());
         if self.current.id != id {

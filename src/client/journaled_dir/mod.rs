@@ -267,7 +267,7 @@ impl JournaledDir {
         Ok(())
     }
 
-    /// Counts the bytes of a raw journal that the worker has removed.
+    /// Counts the bytes of a raw journal that the worker has removed or released.
     pub(super) fn note_freed(&self, bytes: u64) {
         self.local().note_freed(bytes);
     }
@@ -302,13 +302,14 @@ impl JournaledDir {
         id: CheckpointId,
         others: BTreeMap<JournalName, Offset>,
     ) -> impl Future<Output = Result<Receipt, ClientError>> + Send + 'static {
-        self.checkpoint_with(id, others, OnOutage::Fail)
+        self.checkpoint_with(id, others, BTreeMap::new(), OnOutage::Fail)
     }
 
     pub(super) fn checkpoint_with(
         &self,
         id: CheckpointId,
         others: BTreeMap<JournalName, Offset>,
+        released: BTreeMap<JournalName, Offset>,
         on_outage: OnOutage,
     ) -> impl Future<Output = Result<Receipt, ClientError>> + Send + 'static {
         let (end, broken, on_its_way) = {
@@ -327,7 +328,7 @@ impl JournaledDir {
             if let Some(broken) = broken {
                 return Err(broken);
             }
-            let commit = || client.commit_checkpoint(&worker, epoch, id, offsets.clone());
+            let commit = || client.commit_releasing(&worker, epoch, id, (&offsets, &released));
             let log_index = match on_outage {
                 OnOutage::Fail => {
                     handle.wait_durable(end).await?;

@@ -24,13 +24,13 @@ use super::{
         read::{NodeRead, ReadRange},
         retry::Backoff,
     },
-    folds::Folds,
+    folds::{Folds, Released},
     options::{RestoreOptions, is_serving},
     resume::{Notes, checksum_on_disk},
     staging::around,
 };
 use crate::{
-    domain::{JournalName, JournalRef, Offset, OffsetRange, TakenOver},
+    domain::{JournalName, JournalRef, Offset, OffsetRange, Rejected, TakenOver},
     env::{
         sync::Mutex,
         task,
@@ -83,11 +83,11 @@ pub(super) async fn fetch(
     options: &RestoreOptions,
     (members, floor): (Vec<String>, Floor),
     taken: &TakenOver,
-    folds: &Folds,
+    left_out: (&Folds, &Released),
     (directory, notes): (&Path, Option<Notes>),
     on_bytes: &(dyn Fn(u64, u64) + Send + Sync),
 ) -> Result<Fetched, ClientError> {
-    let ranges = ranges(options, taken, folds, directory);
+    let ranges = ranges(options, taken, left_out, directory);
     let context = FetchContext {
         client,
         members,
@@ -128,7 +128,7 @@ pub(super) async fn healthy(client: &Client) -> Vec<String> {
 fn ranges(
     options: &RestoreOptions,
     taken: &TakenOver,
-    folds: &Folds,
+    (folds, released): (&Folds, &Released),
     directory: &Path,
 ) -> Vec<Range> {
     let range_bytes = options.range_bytes.max(64 << 10);
@@ -137,6 +137,7 @@ fn ranges(
         let padding = folds.get(name).copied().unwrap_or_default();
         let writing = Arc::new(AsyncMutex::new(()));
         for OffsetRange { mut from, to: end } in around(padding, *tail) {
+            from = from.max(released.get(name).copied().unwrap_or_default());
             while from < end {
                 // Most ranges stay the same after a fold, so that a later restore finds them in the notes.
                 let to = Offset((from.0 / range_bytes + 1).saturating_mul(range_bytes)).min(end);
@@ -230,7 +231,14 @@ impl FetchContext<'_> {
                 );
                 let after = progressed.elapsed();
                 return Err(match worst {
-                    Some(worst) => worst.into_error(what, tried, after, Effect::None),
+                    Some(worst) => match worst.into_error(what, tried, after, Effect::None) {
+                        // The checkpoint of a copy has expired meanwhile.
+                        error if matches!(error.rejected(), Some(Rejected::Released { .. })) => {
+                            let journal = range.journal.clone();
+                            ClientError::JournalCut { journal }
+                        }
+                        error => error,
+                    },
                     None => ClientError::CannotConnect { what, tried },
                 });
             }

@@ -1,15 +1,19 @@
-//! Chooses the base of a restore, and finds the padding of folded journals, which is not fetched.
+//! Chooses the base of a restore, and finds what is not fetched: the padding of folded journals, and
+//! the released beginnings of raw ones.
 
 use std::collections::BTreeMap;
 
 use super::listed::listed;
 use crate::{
     client::{Client, ClientError, Floor},
-    domain::{JournalKind, JournalName, Offset, OffsetRange, TakenOver, WorkerRef},
+    domain::{JournalKind, JournalName, Offset, OffsetRange, RestorePoint, TakenOver, WorkerRef},
 };
 
 /// The padding of journals that were folded.
 pub(super) type Folds = BTreeMap<JournalName, OffsetRange>;
+
+/// Up to where raw journals are released. Their files have a hole there, so that offsets stay.
+pub(super) type Released = BTreeMap<JournalName, Offset>;
 
 /// Folds are far apart, so the second attempt should succeed.
 const ATTEMPTS_MAX: u32 = 3;
@@ -17,6 +21,7 @@ const ATTEMPTS_MAX: u32 = 3;
 /// The base that a restore reads.
 pub(super) struct Base {
     pub(super) folds: Folds,
+    pub(super) released: Released,
     /// A client that names this base in its calls.
     pub(super) client: Client,
     /// A member has this base once it has applied the log up to here. The takeover's index is too
@@ -32,11 +37,12 @@ pub(super) async fn choose_base(
 ) -> Result<Base, ClientError> {
     let mut attempt = 1;
     loop {
-        let folds = find(client, worker, taken).await?;
+        let (folds, released) = find(client, worker, taken).await?;
         let own_from = folds.values().map(|padding| padding.to).max();
         let own_from = own_from.unwrap_or_default();
         let mut base = Base {
             folds,
+            released,
             client: client.with_beginning(own_from),
             log_index: taken.log_index,
         };
@@ -65,7 +71,7 @@ async fn find(
     client: &Client,
     worker: &WorkerRef,
     taken: &TakenOver,
-) -> Result<Folds, ClientError> {
+) -> Result<(Folds, Released), ClientError> {
     // A lagging member could name a base that the others have dropped.
     let floor = Floor::Linearizable;
     let client = client.with_beginning(foldable(taken).map_or(Offset::ZERO, |(_, tail)| tail));
@@ -74,7 +80,20 @@ async fn find(
         let padding = journals.get(name)?.padding?;
         (padding.to <= *tail).then(|| (name.clone(), padding))
     });
-    Ok(folds.collect())
+    let folds = folds.collect();
+
+    let released = journals.into_iter().map(|(name, it)| (name, it.released));
+    let mut released: Released = released.filter(|(_, at)| *at > Offset::ZERO).collect();
+    // A copy may be of an older checkpoint than the newest, and that may need more.
+    if let Some(id) = taken.checkpoint.filter(|_| !released.is_empty()) {
+        let point = RestorePoint::Checkpoint(id);
+        let checkpoint = client.checkpoint_now(worker, point).await?;
+        let named = checkpoint.unwrap_or_default().released.into_iter();
+        released = named
+            .filter_map(|it| Some((it.journal.parse().ok()?, Offset(it.offset))))
+            .collect();
+    }
+    Ok((folds, released))
 }
 
 /// The one journal of a worker that may be folded, and its tail: the first with operations.

@@ -27,6 +27,8 @@ pub(super) struct ListedJournal {
     pub(super) restart_cut: Option<Offset>,
     /// What a fold has left out. Empty for a long journal whose first fold still waits, which is restored like a folded one.
     pub(super) padding: Option<OffsetRange>,
+    /// The newest checkpoint does not need the bytes before this offset.
+    pub(super) released: Offset,
 }
 
 /// The journals in an answer, without copies that are made to fold one, and those whose names this version does not allow.
@@ -52,6 +54,7 @@ pub(super) fn listed(answer: pb::ListJournalsResponse) -> Listed {
             epoch: Epoch(stat.token.unwrap_or_default().epoch),
             restart_cut: stat.restart_cut.map(Offset),
             padding: stat.folded.or(waiting).map(padding_of),
+            released: Offset(stat.released),
         };
         Some((journal.journal, listed))
     };

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use super::{
     fetch::{self, Fetched},
-    folds::{self, Folds},
+    folds::{self, Folds, Released},
     native::{self, current_files},
     options::{Restore, RestorePhase},
     owner::Created,
@@ -183,6 +183,7 @@ pub(super) struct Sources {
     /// A member has that base once it has applied the log up to here.
     base_index: u64,
     pub(super) folds: Folds,
+    released: Released,
     pub(super) in_segments: Segmented,
 }
 
@@ -199,6 +200,7 @@ impl Sources {
             members,
             base_index,
             folds,
+            released,
             in_segments,
         } = self;
         let options = &restore.options;
@@ -219,7 +221,7 @@ impl Sources {
             options,
             (members.clone(), floor),
             taken,
-            folds,
+            (folds, released),
             (&journals, notes),
             &told,
         )
@@ -273,12 +275,17 @@ impl Restore<'_> {
             members,
             base_index: base.log_index,
             folds,
+            released: base.released,
             in_segments,
         };
         // Every round but the last cuts a journal.
         loop {
             if let Some(replayed) = Box::pin(strategy.make(self, &sources, staging, taken)).await? {
-                return Ok(replayed);
+                let released = sources.released;
+                return Ok(Replayed {
+                    released,
+                    ..replayed
+                });
             }
             let staging = staging.clone();
             task::blocking(move || staging.clear()).await?;

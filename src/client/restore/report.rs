@@ -20,6 +20,8 @@ pub struct RestoredJournal {
     pub kind: JournalKind,
     /// Its length here and in the cluster.
     pub bytes: u64,
+    /// The worker has released the bytes before this offset. The file has zeros there.
+    pub released: Offset,
     /// Bytes fetched from each member, by client address.
     pub members: BTreeMap<String, u64>,
     /// Records replayed.
@@ -38,6 +40,12 @@ impl RestoredJournal {
                 name: name.clone(),
                 kind: *kind,
                 bytes: tail.0,
+                released: replayed
+                    .released
+                    .get(name)
+                    .copied()
+                    .unwrap_or_default()
+                    .min(*tail),
                 members: replayed.fetched.get(name).cloned().unwrap_or_default(),
                 records,
                 unknown_records,
@@ -171,6 +179,7 @@ pub(crate) struct Replayed {
     pub(super) legacy: Option<LegacyReport>,
     /// What was fetched for it.
     pub(super) fetched: Fetched,
+    pub(super) released: super::folds::Released,
 }
 
 /// The part of a plan that depends on the kind of worker.

@@ -36,7 +36,7 @@ pub(crate) struct Needed {
     pub(super) kind: JournalKind,
     /// Where it ends once it is restored.
     pub(super) end: Offset,
-    /// A part that needs none: what a fold has left out.
+    /// A part that needs none: what a fold has left out, or the worker has released.
     padding: OffsetRange,
 }
 
@@ -45,7 +45,10 @@ impl Needed {
     pub(super) fn all(planned: &[PlannedJournal], listed: &Listed) -> Vec<Self> {
         let needed = |journal: &PlannedJournal| {
             let end = Offset(journal.bytes_restored());
-            let padding = listed.get(&journal.name).and_then(|listed| listed.padding);
+            let padding = listed.get(&journal.name).map(|listed| {
+                let (from, to) = (Offset::ZERO, listed.released);
+                listed.padding.unwrap_or(OffsetRange { from, to })
+            });
             let padding = padding.filter(|padding| padding.to <= end);
             Self {
                 name: journal.name.clone(),

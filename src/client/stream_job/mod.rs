@@ -6,6 +6,7 @@
 
 mod copy;
 mod open_files;
+mod raw_journals;
 mod removed_journals;
 mod resume;
 mod uncovered;
@@ -41,9 +42,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum JobError {
-    /// The job was rolled back. Drop the worker, and [resume](Job::resume) it.
+    /// The job was rolled back or stopped. Drop the worker, and [resume](Job::resume) it.
     #[error(
-        "job {0} was rolled back; resume the worker, and do not publish results of checkpoints \
+        "job {0} was rolled back or stopped; resume the worker, and do not publish results of checkpoints \
         that the recovery line had not reached"
     )]
     RolledBack(JobName),
@@ -122,6 +123,14 @@ impl Job {
 
             // The servers allow for an id that is made again, but these workers never reuse one.
             let details = through_outages(|| self.client.job_details(&self.name)).await?;
+            // A stop has fenced this process's workers, so they have to resume.
+            if details.stop.is_some() && !self.resumed.lock().is_empty() {
+                let answer = || self.client.await_line(&self.name, id, Duration::ZERO);
+                match through_outages(answer).await.is_ok_and(|it| it.reached) {
+                    true => return Ok(()),
+                    false => break,
+                }
+            }
             if let Some(rollback) = details.rollback
                 && rollback.rollback_epoch > id.rollback_epoch
                 && checkpoint_id_from_pb(rollback.checkpoint).ok() < Some(id)

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, path::Path};
 
-use super::{Job, JobError, JobWorker, open_files::OldMappings};
+use super::{Job, JobError, JobWorker, LOOK_EVERY, open_files::OldMappings};
 use crate::{
     client::{
         ClientError, Effect, Floor, JournaledDir, JournaledDirOptions, RollbackOptions,
@@ -14,13 +14,14 @@ use crate::{
             scan::{self, Excludes},
         },
         restore::{Checked, RestoreOptions, Resume, old_content_of},
+        waiting::{Reminder, through_outages},
     },
     codec::wire::{checkpoint_id_from_pb, worker_from_pb},
     domain::{
         Epoch, Rejected, RestorePoint, WorkerName, WorkerRef, limits::NAME_BYTES_MAX,
         takeover::FIRST_OPEN,
     },
-    env::task,
+    env::{task, time},
     pb,
 };
 
@@ -56,7 +57,7 @@ pub(super) struct Attempt {
 }
 
 impl Attempt {
-    /// Whether the worker is fenced, and only by rollbacks that others have asked for.
+    /// Whether the worker is fenced, and only by stops, and by rollbacks that others have asked for.
     pub(super) async fn was_rolled_back(&self) -> Result<bool, ClientError> {
         let client = &self.job.client;
         let Some(stat) = client.stat_worker(&self.worker).await? else {
@@ -91,7 +92,7 @@ fn is_new(stat: &pb::WorkerStat) -> bool {
 impl Job {
     /// Fences the worker's earlier process, and restores the job's recovery line into `directory`.
     /// That must be missing, empty or this worker's; all its content is replaced, but only the blocks
-    /// that differ are downloaded.
+    /// that differ are downloaded. While the job is stopped, the call waits, and logs why.
     ///
     /// # Errors
     /// Before anybody is fenced: `LocalState` if the directory is in use, has a file that this process
@@ -130,14 +131,41 @@ impl Job {
 
         self.resumed.lock().remove(&worker.worker);
         loop {
+            Box::pin(self.await_start()).await?;
             if let Some(resumed) =
                 Box::pin(self.try_resume(&worker, directory, excludes.clone())).await?
             {
                 let epochs = (resumed.attempt.epoch, resumed.attempt.rollback_epoch);
                 self.resumed.lock().insert(worker.worker, epochs);
+                self.client.inner.own_jobs.lock().insert(worker.job);
                 return Ok(resumed);
             }
         }
+    }
+
+    /// Waits while the job is stopped, however long that or an outage meanwhile takes.
+    async fn await_start(&self) -> Result<(), ClientError> {
+        let stop = || async {
+            match self.client.job_details(&self.name).await {
+                Err(error) if error.is_unknown_name() => Ok(None),
+                details => Ok(details?.stop),
+            }
+        };
+        let Some(first) = stop().await? else {
+            return Ok(());
+        };
+        let awaited = format!("`dos-cluster job start {}`", self.name);
+        tracing::warn!(
+            "job {} was stopped by {}: waiting for {awaited}",
+            self.name,
+            first.by
+        );
+        let mut reminder = Reminder::new();
+        while through_outages(stop).await?.is_some() {
+            reminder.remind(|| awaited.clone());
+            time::sleep(LOOK_EVERY).await;
+        }
+        Ok(())
     }
 
     /// Fails if a worker of this process has a successor, which another resume would fence.
@@ -161,7 +189,7 @@ impl Job {
         Ok(())
     }
 
-    /// `None` if another worker has rolled the job back meanwhile. Without `excludes`, the scan is off.
+    /// `None` if the job was rolled back or stopped meanwhile. Without `excludes`, the scan is off.
     async fn try_resume(
         &self,
         worker: &WorkerRef,
@@ -198,6 +226,9 @@ impl Job {
         .await?;
 
         let (stat, rollback) = self.roll_back_for(worker).await?;
+        if client.job_details(&self.name).await?.resumes_itself == Some(false) {
+            client.note_resumes_itself(&self.name).await?;
+        }
         let line = checkpoint_id_from_pb(rollback.checkpoint).ok();
         let mut attempt = Attempt {
             job: self.clone(),
@@ -234,6 +265,7 @@ impl Job {
                 ..
             }) => Ok(None),
             Err(error) if error.kind().is_outage() => Err(error),
+            Err(error) if matches!(error.rejected(), Some(Rejected::JobStopped { .. })) => Ok(None),
             Err(_) if attempt.was_rolled_back().await? => Ok(None),
             Err(error) => Err(error),
         }
@@ -339,9 +371,10 @@ impl Job {
             self.require_workers(planned.workers.iter().map(String::as_str))?;
 
             let (stat, last) = self.standing(worker).await?;
-            // A lost cluster may have had this job, so its rollback epoch 0 may be used up.
+            // A lost cluster may have had this job, so its rollback epoch 0 may be used up. A rollback
+            // that has left this worker new is that of a removed job.
             let is_restored = stat.went_back || Epoch(stat.epoch).era() > 0;
-            if is_new(&stat) && (!is_restored || last.rollback_epoch > 0)
+            if is_new(&stat) && !is_restored && last.rollback_epoch == 0
                 || planned.is_done
                     && last
                         .waiting_workers

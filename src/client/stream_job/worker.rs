@@ -1,11 +1,10 @@
 //! A running worker of a [`Job`](super::Job).
 
-use std::collections::BTreeMap;
-
 use tokio::sync::Mutex as AsyncMutex;
 
 use super::{
-    JobError, open_files::OldMappings, removed_journals::RemovedJournals, resume::Attempt,
+    JobError, open_files::OldMappings, raw_journals::RawJournals,
+    removed_journals::RemovedJournals, resume::Attempt,
 };
 use crate::{
     client::{
@@ -24,6 +23,7 @@ pub struct JobWorker {
     pub(super) attempt: Attempt,
     files: JournaledDir,
     last: Mutex<CheckpointId>,
+    raw: RawJournals,
     removed: RemovedJournals,
     /// Locked during a checkpoint.
     progress: AsyncMutex<Progress>,
@@ -31,8 +31,6 @@ pub struct JobWorker {
 
 #[derive(Debug, Default)]
 struct Progress {
-    /// How far the checkpoints cover the raw journals.
-    covered: BTreeMap<JournalName, Offset>,
     /// Whether the last commit may have arrived without an answer. Its repetition must be the same.
     is_unanswered: bool,
     old_mappings: OldMappings,
@@ -47,6 +45,7 @@ impl JobWorker {
     ) -> Result<Self, ClientError> {
         Ok(Self {
             attempt,
+            raw: RawJournals::default(),
             removed: RemovedJournals::read(&files)?,
             files,
             last: Mutex::new(last),
@@ -73,7 +72,8 @@ impl JobWorker {
         *self.last.lock()
     }
 
-    /// Makes the directory's files durable, as the checkpoint with the next number. Waits through
+    /// Makes the directory's files and all appends to its [raw journals](JobWorker::open_journal)
+    /// durable, as the checkpoint with the next number. Waits through
     /// any outage, and logs a long wait. A change during the call may or may not be included. While
     /// files keep changing, the call looks again for ten seconds.
     ///
@@ -82,23 +82,7 @@ impl JobWorker {
     /// [`JournaledDir::checkpoint`]. A call that has failed or was cancelled uses up no number. If
     /// its effect is unknown, repeat it before any further change, or resume the worker.
     pub async fn checkpoint(&self) -> Result<CheckpointId, JobError> {
-        self.checkpoint_covering(BTreeMap::new()).await
-    }
-
-    /// The same, and covers raw journals of this worker up to these durable offsets from now on.
-    ///
-    /// # Errors
-    /// As [`JobWorker::checkpoint`].
-    pub async fn checkpoint_covering(
-        &self,
-        raw: BTreeMap<JournalName, Offset>,
-    ) -> Result<CheckpointId, JobError> {
         let mut progress = self.progress.lock().await;
-        for (journal, offset) in raw {
-            let end = progress.covered.entry(journal).or_default();
-            *end = offset.max(*end);
-        }
-
         let id = CheckpointId {
             rollback_epoch: self.attempt.rollback_epoch,
             number: self.last_checkpoint().number.saturating_add(1),
@@ -114,14 +98,10 @@ impl JobWorker {
 
     async fn commit(&self, id: CheckpointId, progress: &mut Progress) -> Result<(), ScanError> {
         progress.old_mappings.check().await?;
-        let removed = self.removed.names();
-        let uncovered = progress
-            .covered
-            .extract_if(.., |name, _| removed.contains(name));
-        self.files.note_freed(uncovered.map(|(_, end)| end.0).sum());
+        let (covered, released) = self.raw.sync(None).await?;
         if !progress.is_unanswered {
             self.removed
-                .prune(removed, &self.files, &self.attempt)
+                .prune(self.removed.names(), &self.files, &self.attempt)
                 .await?;
         }
         self.files.scan().await?;
@@ -130,23 +110,37 @@ impl JobWorker {
         progress.is_unanswered = true;
         let commit = self
             .files
-            .checkpoint_with(id, progress.covered.clone(), OnOutage::Wait);
+            .checkpoint_with(id, covered, released, OnOutage::Wait);
         self.files.note_checkpoint(&commit.await?);
         progress.is_unanswered = false;
         Ok(())
     }
 
     /// Leaves a raw journal out of all further checkpoints. Once the recovery line has reached the
-    /// first of those, a later checkpoint deletes the journal. Close its stream first. A journal
+    /// first of those, a later checkpoint deletes the journal. Its stream ends. A journal
     /// that the worker does not have is no error.
     ///
     /// # Errors
     /// As [`JournaledDir::write_at`].
     pub fn remove_journal(&self, name: JournalName) -> Result<(), ClientError> {
+        let end = self.raw.remove(&name);
+        self.files.note_freed(end.unwrap_or_default().0);
         self.removed.add(&self.files, name)
     }
 
-    /// Opens a raw journal of this worker, which waits through any outage.
+    /// Gives up the bytes of an open raw journal before an offset, from the next checkpoint on. The
+    /// offsets of the others stay. The cluster frees them once no checkpoint that it keeps needs them.
+    ///
+    /// # Errors
+    /// `BadRequest` if the worker has not opened the journal, or it ends before that offset.
+    pub fn release(&self, journal: &JournalName, before: Offset) -> Result<(), ClientError> {
+        self.files.note_freed(self.raw.release(journal, before)?);
+        Ok(())
+    }
+
+    /// Opens a raw journal of this worker, which waits through any outage. Each checkpoint covers
+    /// all appends that have returned, even if the stream was dropped. Ends an earlier stream of
+    /// the journal, once its bytes are durable.
     ///
     /// # Errors
     /// `BadRequest` if a file has that name, because a restore makes the journal a file of the
@@ -166,17 +160,16 @@ impl JobWorker {
             give_up_after: None,
             ..AppendOptions::of(client)
         };
-        match AppendStream::open(
-            client,
-            &journal,
-            JournalKind::Raw,
-            self.attempt.epoch,
-            None,
-            options,
-        )
-        .await
-        {
-            Ok(stream) => Ok(stream),
+        let opened = async {
+            self.raw.sync(Some(&journal.journal)).await?;
+            let epoch = self.attempt.epoch;
+            AppendStream::open(client, &journal, JournalKind::Raw, epoch, None, options).await
+        };
+        match opened.await {
+            Ok(mut stream) => {
+                self.raw.add(&mut stream);
+                Ok(stream)
+            }
             Err(error) => Err(self.explain(error).await),
         }
     }
@@ -214,12 +207,20 @@ impl JobWorker {
         }
     }
 
-    /// Finds out whether a rollback has caused an error of this worker's files or journals.
+    /// Finds out whether a rollback or a stop has caused an error of this worker's files or
+    /// journals, or of its read of a peer's journal.
     pub async fn explain(&self, error: ClientError) -> JobError {
-        if !matches!(
+        let is_fenced = matches!(
             error.rejected(),
             Some(Rejected::EpochFenced { .. } | Rejected::WriterFenced { .. })
-        ) {
+        );
+        // A read of a peer's journal fails in other ways, if the job has gone on without this process.
+        let is_stale = matches!(error.rejected(), Some(Rejected::Released { .. }))
+            || matches!(
+                error,
+                ClientError::JournalCut { .. } | ClientError::Rewound { .. }
+            );
+        if !is_fenced && !is_stale {
             return error.into();
         }
         match through_outages(|| self.attempt.was_rolled_back()).await {

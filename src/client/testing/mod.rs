@@ -391,6 +391,9 @@ impl Node {
     fn stat(&self, shared: &FakeState, journal: &Journal) -> pb::JournalStat {
         let name = shared.state.journal_ref(journal).unwrap();
         pb::JournalStat {
+            first: 0,
+            released: 0,
+            confirmed: None,
             journal: Some(wire::journal_to_pb(&name)),
             kind: wire::kind_to_pb(journal.kind).into(),
             id: journal.id.0,

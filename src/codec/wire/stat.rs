@@ -1,7 +1,7 @@
 //! What a reader compares before it goes on in a journal that may have changed.
 
 use crate::{
-    domain::{JournalName, Offset},
+    domain::{Cursor, JournalName, Offset},
     pb,
 };
 
@@ -26,6 +26,18 @@ impl pb::JournalStat {
 
     pub(crate) fn own_from(&self) -> Offset {
         Offset(self.folded.map_or(0, |folded| folded.own_from))
+    }
+
+    /// Whether a rollback may discard the bytes that are not confirmed yet.
+    pub(crate) fn awaits_checkpoints(&self) -> bool {
+        let confirmed = self.confirmed.as_ref();
+        confirmed.is_some_and(|it| it.awaits_checkpoints)
+    }
+
+    /// The cursor of a consumer that has read the journal's present bytes up to `offset`.
+    pub(crate) fn cursor(&self, offset: Offset) -> Cursor {
+        let cuts = self.confirmed.as_ref().and_then(|it| it.cuts.as_ref());
+        cuts.map_or(offset.into(), |it| it.cursor(offset))
     }
 
     fn folds(&self) -> u64 {

@@ -61,4 +61,6 @@ reasons! {
     CheckpointBeforeLine { worker, id, line },
     CheckpointDiscarded { worker, id, next },
     MayLackWrites { worker, id, known },
+    JobStopped { job, by },
+    Released { journal, first },
 }

@@ -243,6 +243,8 @@ fn job_change(request: &pb::ChangeJob) -> Object {
         Some(Step::RemoveSavepoint(name)) => format!(" removes {name:.64}"),
         Some(Step::Rewind(step)) => format!(" step {step} of a rewind"),
         Some(Step::Independent(is)) => format!(" sets independent to {is}"),
+        Some(Step::Stopped(true)) => " is stopped".into(),
+        Some(Step::Stopped(false)) => " is started".into(),
         Some(Step::Retire(true)) => " is removed".into(),
         _ => String::new(),
     })

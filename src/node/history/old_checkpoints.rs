@@ -1,8 +1,9 @@
-//! Drops the old checkpoints that keep a compaction waiting, while a job or the disks are short of space.
+//! Drops the old checkpoints that keep a compaction waiting or need released bytes, while a job or the disks are short of space.
 
 use super::{Keeper, ROUND_EVERY};
 use crate::{
     domain::ClusterVersion,
+    node::tasks::all_workers,
     rules::{Command, Expire},
 };
 
@@ -17,14 +18,16 @@ pub(super) async fn run(keeper: Keeper) {
             continue;
         }
 
-        let found = keeper.find(|state, journal, history| {
-            history.pending.as_ref()?;
-            let worker = state.worker_by_id(journal.owner)?;
-            let yields = (is_short || jobs.contains(&worker.name.job))
-                && !state.yielding_checkpoints(worker).is_empty();
-            yields.then(|| (worker.id, worker.name.clone()))
-        });
-        for (id, worker) in found.await {
+        let mut found = Vec::new();
+        all_workers::for_each(keeper.view(), |state, worker| {
+            if (is_short || jobs.contains(&worker.name.job))
+                && !state.yielding_checkpoints(worker).is_empty()
+            {
+                found.push((worker.id, worker.name.clone()));
+            }
+        })
+        .await;
+        for (id, worker) in found {
             let expire = Expire {
                 workers: vec![id],
                 at_unix_ms: keeper.group().time_reached(),
@@ -32,7 +35,7 @@ pub(super) async fn run(keeper: Keeper) {
             };
             match keeper.propose(Command::Expire(expire)).await {
                 Ok(()) => {
-                    tracing::info!(%worker, "space is short: checkpoints before the recovery line were dropped for a compaction")
+                    tracing::info!(%worker, "space is short: checkpoints before the recovery line were dropped to free some")
                 }
                 Err(error) => tracing::debug!(%worker, %error, "old checkpoints stay for now"),
             }

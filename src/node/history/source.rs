@@ -134,7 +134,8 @@ impl Keeper {
         let state = self.view().read();
         state.journal_by_id(view.id).is_some_and(|journal| {
             let now = state.view(journal, view.own_from()).journal;
-            (now.fold, now.cuts) == (view.fold, view.cuts) && now.tail >= view.tail
+            (now.fold, now.cuts, now.first) == (view.fold, view.cuts, view.first)
+                && now.tail >= view.tail
         })
     }
 }

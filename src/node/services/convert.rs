@@ -1,9 +1,12 @@
 //! Converts records of the state to answers.
 
+use std::collections::BTreeMap;
+
 use crate::{
     codec::wire::{
         checkpoint_id_to_pb, journal_to_pb, kind_to_pb, succession_to_pb, token_to_pb, worker_to_pb,
     },
+    domain::{JournalId, Offset},
     node::history,
     pb,
     rules::{Checkpoint, Journal, State, Worker, history::View, recovery_line::JobCheckpoints},
@@ -24,6 +27,11 @@ pub(in crate::node) fn journal_stat(state: &State, journal: &Journal) -> pb::Jou
             .history(journal.id)
             .and_then(|it| history::stat::folding(state, it)),
         rewound: false,
+        first: journal.first.0,
+        released: state
+            .worker_by_id(journal.owner)
+            .map_or(0, |it| state.released_end(it, journal).0),
+        confirmed: Some(state.confirmed(journal)),
     }
 }
 
@@ -62,17 +70,20 @@ pub(super) fn checkpoint_stat(
     worker: &Worker,
     checkpoint: &Checkpoint,
 ) -> pb::CheckpointStat {
-    let offsets = checkpoint.offsets.iter().filter_map(|(id, offset)| {
-        let journal = state.journal_by_id(*id)?;
-        Some(pb::NamedOffset {
-            journal: journal.name.to_string(),
-            offset: offset.0,
-        })
-    });
+    let named = |offsets: &BTreeMap<JournalId, Offset>| {
+        let each = offsets.iter().filter_map(|(id, offset)| {
+            Some(pb::NamedOffset {
+                journal: state.journal_by_id(*id)?.name.to_string(),
+                offset: offset.0,
+            })
+        });
+        each.collect()
+    };
     pb::CheckpointStat {
         worker: Some(worker_to_pb(&worker.name)),
         id: Some(checkpoint_id_to_pb(checkpoint.id)),
-        offsets: offsets.collect(),
+        offsets: named(&checkpoint.offsets),
+        released: named(&checkpoint.released),
         log_index: checkpoint.log_index,
         at_unix_ms: checkpoint.at_unix_ms,
     }

@@ -4,7 +4,7 @@ use tonic::{Request, Status, metadata::MetadataMap};
 
 use super::{deadline, propose::decide_until, reads};
 use crate::{
-    codec::wire::checkpoint_id_to_pb,
+    codec::wire::{checkpoint_id_to_pb, succession_to_pb},
     domain::{JobName, WorkerId},
     node::{context::NodeContext, history, status::NodeError},
     pb::{self, change_job::Step, outcome::Outcome},
@@ -166,6 +166,8 @@ pub(super) fn details(state: &State, job: &JobName) -> Result<pb::JobDetailsResp
         is_near_limit: state
             .limited_job_space(job)
             .is_some_and(|it| it.is_near_limit()),
+        stop: recovery.stop.as_ref().map(succession_to_pb),
+        resumes_itself: state.needs_consent().then_some(recovery.resumes_itself),
         setbacks: recovery.setbacks.iter().cloned().map(Into::into).collect(),
     })
 }

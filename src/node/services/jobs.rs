@@ -80,6 +80,11 @@ fn begin(state: &State, worker: &Worker) -> pb::JobStat {
         max_bytes: state.max_bytes(Some(name)),
         archives_run_only: state.recovery(name).archives_run_only,
         is_independent: state.recovery(name).is_independent,
+        stop: state
+            .recovery(name)
+            .stop
+            .as_ref()
+            .map(crate::codec::wire::succession_to_pb),
         ..pb::JobStat::default()
     }
 }
@@ -157,6 +162,8 @@ impl pb::jobs_server::Jobs for Jobs {
                     | Step::RemoveSavepoint(_)
                     | Step::Rewind(_)
                     | Step::Independent(_)
+                    | Step::Stopped(_)
+                    | Step::ResumesItself(_)
             )
         };
         job_changes::change(&self.context, request, takes)

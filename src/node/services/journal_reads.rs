@@ -10,7 +10,7 @@ use crate::{
         ops::padding,
         wire::metadata::{self, Background},
     },
-    domain::{JournalRef, Offset, OffsetRange},
+    domain::{JournalRef, Offset, OffsetRange, Rejected},
     env::task,
     node::{context::ActiveNode, status::NodeError},
     pb::{self, read_floor::Floor, read_response},
@@ -90,6 +90,7 @@ impl Wanted {
         (from, to): (u64, Option<u64>),
     ) -> Result<(View, OffsetRange), NodeError> {
         let journal = state.journal(name)?;
+        check_not_freed(name, journal, Offset(from))?;
         let view = self.view(state, journal);
         let tail = view.journal.tail.0;
         let to = to.unwrap_or(tail);
@@ -120,6 +121,16 @@ impl Wanted {
             return Err(cut(name));
         }
         Ok((view, OffsetRange { from, to }))
+    }
+}
+
+fn check_not_freed(name: &JournalRef, journal: &Journal, from: Offset) -> Result<(), Rejected> {
+    match from < journal.first {
+        true => Err(Rejected::Released {
+            journal: name.clone(),
+            first: journal.confirmed_cuts.cursor(journal.first),
+        }),
+        false => Ok(()),
     }
 }
 
@@ -175,6 +186,7 @@ pub(super) async fn send_range(
         let is_the_same = {
             let state = view.read();
             let now = state.journal_by_id(seen.id);
+            now.map_or(Ok(()), |now| check_not_freed(journal, now, from))?;
             now.map(|now| state.view(now, seen.own_from()))
                 .is_some_and(|now| {
                     (now.journal.fold == seen.fold || from >= seen.own_from())

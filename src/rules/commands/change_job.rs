@@ -35,6 +35,8 @@ enum Plan {
     Start(JobRewind),
     ArchiveRunOnly(bool),
     Independent(bool),
+    Stopped(bool),
+    ResumesItself(bool),
     Retire,
 }
 
@@ -74,6 +76,10 @@ impl State {
             }
             Some(Plan::Independent(is)) => {
                 self.change_recovery(job, changes, |it| it.is_independent = is);
+            }
+            Some(Plan::Stopped(is)) => self.set_stopped(job, is, by, changes)?,
+            Some(Plan::ResumesItself(does)) => {
+                self.change_recovery(job, changes, |it| it.resumes_itself = does);
             }
         }
         Ok(Outcome::Recorded)
@@ -120,6 +126,11 @@ impl State {
                 Some(Plan::Retire)
             }
             Step::Independent(is) => Some(Plan::Independent(*is)),
+            Step::Stopped(is) => {
+                self.check_no_rewind(job)?;
+                Some(Plan::Stopped(*is))
+            }
+            Step::ResumesItself(does) => Some(Plan::ResumesItself(*does)),
             Step::ArchiveRunOnly(only) => Some(Plan::ArchiveRunOnly(*only)),
         })
     }

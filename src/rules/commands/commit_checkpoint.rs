@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::Outcome;
 use crate::{
     domain::{
-        CheckpointId, Epoch, JournalKind, JournalName, Offset, Rejected, WorkerRef,
+        CheckpointId, Epoch, JournalId, JournalKind, JournalName, Offset, Rejected, WorkerRef,
         wire::{
             CodecError, checkpoint_id_from_pb, checkpoint_id_to_pb, journal_name_from_pb,
             worker_from_pb, worker_to_pb,
@@ -26,6 +26,8 @@ pub struct CommitCheckpoint {
     pub id: CheckpointId,
     /// The end, in each journal, of the bytes that it covers.
     pub offsets: BTreeMap<JournalName, Offset>,
+    /// The worker no longer needs the bytes of these raw journals before these offsets.
+    pub released: BTreeMap<JournalName, Offset>,
     /// The proposer's wall clock, in milliseconds since 1970.
     pub at_unix_ms: u64,
     /// The worker has outlived a lost cluster, and has written again whatever this cluster lacked.
@@ -41,6 +43,7 @@ impl State {
     ) -> Result<Outcome, Rejected> {
         let worker = self.worker(&commit.worker)?;
         self.fence_lost(worker, commit.epoch)?;
+        self.check_not_stopped(worker)?;
         let mut offsets = BTreeMap::new();
         for (name, offset) in &commit.offsets {
             let journal = self.journal(&commit.worker.journal(name.clone()))?;
@@ -72,6 +75,7 @@ impl State {
         }
         let checkpoint = Checkpoint {
             id: commit.id,
+            released: self.released_by(worker, commit, &offsets)?,
             offsets,
             log_index,
             at_unix_ms: commit.at_unix_ms,
@@ -89,6 +93,45 @@ impl State {
         self.note_writing(owner, changes);
         self.add_checkpoint(owner, checkpoint, changes);
         Ok(Outcome::CheckpointCommitted { log_index })
+    }
+
+    /// What a new checkpoint does not need of the journals that it `covers`. A release lasts until
+    /// a rollback discards its checkpoint.
+    fn released_by(
+        &self,
+        worker: &Worker,
+        commit: &CommitCheckpoint,
+        covers: &BTreeMap<JournalId, Offset>,
+    ) -> Result<BTreeMap<JournalId, Offset>, Rejected> {
+        let mut released = BTreeMap::new();
+        if !self.records_raw_journals() {
+            return Ok(released);
+        }
+        for (name, at) in &commit.released {
+            let name = commit.worker.journal(name.clone());
+            let journal = self.journal(&name)?;
+            if journal.kind != JournalKind::Raw {
+                return Err(Rejected::WrongKind {
+                    journal: name,
+                    has: journal.kind,
+                    wanted: JournalKind::Raw,
+                });
+            }
+            if covers.get(&journal.id) < Some(at) {
+                return Err(journal.wrong_offset(*at));
+            }
+            released.insert(journal.id, *at);
+        }
+        for (id, end) in covers {
+            let earlier = self.released_end(worker, &self.journals[id]);
+            let at = released
+                .remove(id)
+                .unwrap_or_default()
+                .max(earlier)
+                .min(*end);
+            released.extend((at > Offset::ZERO).then_some((*id, at)));
+        }
+        Ok(released)
     }
 
     /// Refuses a new checkpoint that would not be one state of one run of the job.
@@ -121,32 +164,38 @@ impl From<CommitCheckpoint> for pb::CommitCheckpoint {
             epoch: commit.epoch.0,
             id: Some(checkpoint_id_to_pb(commit.id)),
             offsets: commit.offsets.into_iter().map(named).collect(),
+            released: commit.released.into_iter().map(named).collect(),
             at_unix_ms: commit.at_unix_ms,
             is_complete: commit.is_complete,
         }
     }
 }
 
+fn by_name(given: Vec<pb::NamedOffset>) -> Result<BTreeMap<JournalName, Offset>, CodecError> {
+    let mut offsets = BTreeMap::new();
+    for named in given {
+        if offsets
+            .insert(journal_name_from_pb(&named.journal)?, Offset(named.offset))
+            .is_some()
+        {
+            return Err(CodecError::field(
+                "offsets",
+                format!("journal {:?} is named twice", named.journal),
+            ));
+        }
+    }
+    Ok(offsets)
+}
+
 impl TryFrom<pb::CommitCheckpoint> for CommitCheckpoint {
     type Error = CodecError;
     fn try_from(commit: pb::CommitCheckpoint) -> Result<Self, CodecError> {
-        let mut offsets = BTreeMap::new();
-        for named in commit.offsets {
-            if offsets
-                .insert(journal_name_from_pb(&named.journal)?, Offset(named.offset))
-                .is_some()
-            {
-                return Err(CodecError::field(
-                    "offsets",
-                    format!("journal {:?} is named twice", named.journal),
-                ));
-            }
-        }
         Ok(Self {
+            offsets: by_name(commit.offsets)?,
+            released: by_name(commit.released)?,
             worker: worker_from_pb(commit.worker)?,
             epoch: Epoch(commit.epoch),
             id: checkpoint_id_from_pb(commit.id)?,
-            offsets,
             at_unix_ms: commit.at_unix_ms,
             is_complete: commit.is_complete,
         })

@@ -66,6 +66,8 @@ impl State {
         };
         for job in Vec::from_iter(self.jobs.keys().cloned()) {
             self.fence_job_past(&job, &restored, changes);
+            // The lost cluster may have confirmed more.
+            self.note_unconfirmed(&job, changes);
         }
         if fence.abandons_later {
             self.abandon_later_changes(&restored, changes);

@@ -18,6 +18,7 @@ mod delete_journal;
 mod expire;
 mod fence_past;
 mod fold_journal;
+mod free_released;
 mod join_rollback;
 mod limit_job;
 mod note_deploy;
@@ -60,6 +61,7 @@ pub(crate) use delete_journal::DeleteJournal;
 pub(crate) use expire::Expire;
 pub(crate) use fence_past::FencePast;
 pub(crate) use fold_journal::FoldJournal;
+pub(crate) use free_released::FreeReleased;
 pub(crate) use join_rollback::JoinRollback;
 pub(crate) use limit_job::{HoldBackJob, SetMaxBytes};
 pub(crate) use note_deploy::NoteDeploy;
@@ -92,7 +94,7 @@ use crate::{
         ClusterVersion, FencingToken, JobName, JournalId, Rejected,
         wire::{CodecError, required},
     },
-    pb,
+    pb::{self, change_job::Step},
     rules::value::changes::hash_of_changes,
 };
 
@@ -114,7 +116,7 @@ macro_rules! commands {
             #[must_use]
             pub fn since(&self) -> ClusterVersion {
                 match self {
-                    Self::ChangeJob(ChangeJob { step: pb::change_job::Step::Independent(_), .. }) => ClusterVersion::CONSENT,
+                    Self::ChangeJob(ChangeJob { step: Step::Independent(_) | Step::Stopped(_) | Step::ResumesItself(_), .. }) => ClusterVersion::CONSENT,
                     $(Self::$variant(_) => ClusterVersion::$version,)*
                     Self::AllocateNode => ClusterVersion::FIRST,
                 }
@@ -227,6 +229,8 @@ commands! { |state, log_index, it, changes|
     SetMaxBytes(SetMaxBytes) since JOB_LIMITS => state.set_max_bytes(it, changes);
     /// Stops or resumes the appends of a job that is filling the disks.
     HoldBackJob(HoldBackJob) since JOB_LIMITS => state.hold_back_job(it, changes);
+    /// Frees the released beginnings of raw journals.
+    FreeReleased(FreeReleased) since CONSENT => Ok(state.free_released(it, changes));
 }
 
 impl Command {

@@ -49,6 +49,7 @@ impl State {
         let worker = self.worker(&open.journal.owner)?;
         self.fence_open(worker, open)?;
         self.check_return(worker)?;
+        self.check_not_stopped(worker)?;
         let known = worker.journals.get(&open.journal.journal);
         let mut journal = match known {
             Some(id) => self.journals[id].clone(),
@@ -95,6 +96,7 @@ impl State {
         // All checks have passed: from here on the state changes.
         if known.is_none() {
             self.counters.next_journal += 1;
+            self.give_origin(&mut journal);
         }
         journal.open(journal.next_token(open.epoch), open.open_id, newest);
         let token = journal.token;

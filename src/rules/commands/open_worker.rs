@@ -57,6 +57,7 @@ impl State {
         }
 
         self.record_roster(&open.worker.job, changes);
+        self.note_new_worker(&open.worker.job, changes);
         let id = WorkerId(self.counters.next_worker);
         self.counters.next_worker += 1;
         let epoch = self.counters.first_epoch;

@@ -45,6 +45,8 @@ type Files = BTreeMap<Bytes, Vec<u8>>;
 
 fn journal(fold: Option<Fold>) -> Journal {
     Journal {
+        first: Offset::ZERO,
+        confirmed_cuts: crate::pb::ConfirmedCuts::default(),
         id: JournalId(1),
         owner: WorkerId(1),
         name: "worker.journal".parse().unwrap(),

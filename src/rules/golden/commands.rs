@@ -43,6 +43,7 @@ pub(super) fn commands() -> Vec<(&'static str, Command)> {
         (
             "commit-checkpoint",
             Command::CommitCheckpoint(CommitCheckpoint {
+                released: BTreeMap::new(),
                 worker: worker(),
                 epoch: Epoch(2),
                 id: CHECKPOINT,
@@ -351,6 +352,12 @@ pub(super) fn commands() -> Vec<(&'static str, Command)> {
                 at_unix_ms: 1,
                 abandons_later: true,
             }),
+        ),
+        (
+            "free-released",
+            Command::FreeReleased(crate::rules::FreeReleased(
+                [(JournalId(1), Offset(2))].into(),
+            )),
         ),
         (
             "report-copy",

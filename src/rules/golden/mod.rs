@@ -242,6 +242,8 @@ fn scanned_journal() -> Journal {
 
 fn records() -> Vec<(&'static str, Vec<u8>)> {
     let journal = Journal {
+        first: Offset::ZERO,
+        confirmed_cuts: pb::ConfirmedCuts::default(),
         id: JournalId(5),
         owner: WorkerId(1),
         name: "log".parse().unwrap(),
@@ -300,6 +302,7 @@ fn records() -> Vec<(&'static str, Vec<u8>)> {
         retention: Retention::default(),
     };
     let checkpoint = Checkpoint {
+        released: BTreeMap::new(),
         id: CHECKPOINT,
         offsets: BTreeMap::from([(JournalId(5), Offset(7))]),
         log_index: 20,

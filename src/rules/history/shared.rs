@@ -139,6 +139,11 @@ impl State {
         let history = self.history(journal.id).unwrap_or(&none);
         let shared = &history.shared;
         let mut needs = Needs::default();
+        if journal.first > Offset::ZERO {
+            let own = StoredRange::new(journal.id, journal.first, journal.tail);
+            needs.bytes.add([own]);
+            return needs;
+        }
         let earlier = history.saved.iter().chain(&history.earlier);
         let earlier = earlier.map(|it| (it.fold, it.end));
         let states = history

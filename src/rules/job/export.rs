@@ -52,6 +52,7 @@ impl JobExport {
             other.journals.clear();
             for checkpoint in other.checkpoints.values_mut() {
                 checkpoint.offsets.clear();
+                checkpoint.released.clear();
             }
         }
         self.drop_unowned_journals();
@@ -172,6 +173,7 @@ impl State {
             recovery = Recovery {
                 archives_run_only: true,
                 partial_rewinds: recovery.partial_rewinds,
+                stop: recovery.stop,
                 ..Recovery::default()
             };
         }
@@ -258,8 +260,11 @@ impl State {
             // The old log's indexes mean nothing here.
             worker.succession.log_index = 0;
             for checkpoint in worker.checkpoints.values_mut() {
-                let offsets = checkpoint.offsets.iter();
-                checkpoint.offsets = offsets.map(|(id, end)| (journals[id].id, *end)).collect();
+                for offsets in [&mut checkpoint.offsets, &mut checkpoint.released] {
+                    let known = offsets.iter();
+                    let known = known.filter_map(|(id, at)| Some((journals.get(id)?.id, *at)));
+                    *offsets = known.collect();
+                }
                 checkpoint.log_index = 0;
                 changes.push(StoreChange::Checkpoint(worker.id, checkpoint.id));
             }

@@ -1,11 +1,11 @@
-//! The workers that the last rollback has fenced.
+//! The workers that the last rollback, or a stop of the job, has fenced.
 //!
 //! A record counts only while its worker has the recorded epoch. So any other takeover and a removal
 //! end the record without touching it.
 
 use super::{Refusal, has};
 use crate::{
-    domain::{CheckpointId, Epoch, JobName, WorkerId, WorkerName, wire::message},
+    domain::{CheckpointId, Epoch, JobName, TakeoverInfo, WorkerId, WorkerName, wire::message},
     pb,
     rules::{State, StoreChange, Worker},
 };
@@ -18,19 +18,25 @@ pub(crate) struct FencedWorker {
     epoch: Epoch,
     /// The oldest epoch that only rollbacks have ended. `None`: the worker has a successor.
     rolled_back_from: Option<Epoch>,
+    /// A stop has fenced the worker instead, so it may have written since the rollback.
+    is_by_stop: bool,
 }
 
 impl State {
     fn fenced_by_rollback(&self, worker: &Worker) -> Option<&FencedWorker> {
+        self.fenced(worker).filter(|it| !it.is_by_stop)
+    }
+
+    fn fenced(&self, worker: &Worker) -> Option<&FencedWorker> {
         let fenced = &self.recovery(&worker.name.job).fenced;
         let place = fenced.binary_search_by(|it| it.name.cmp(&worker.name.worker));
         Some(&fenced[place.ok()?]).filter(|it| it.epoch == worker.epoch)
     }
 
-    /// The oldest epoch of a worker that only rollbacks have ended. No process has replaced an
+    /// The oldest epoch of a worker that only rollbacks and stops have ended. No process has replaced an
     /// instance with that epoch or a later one, so such an instance may resume.
     pub(crate) fn rolled_back_from(&self, worker: &Worker) -> Option<Epoch> {
-        self.fenced_by_rollback(worker)?.rolled_back_from
+        self.fenced(worker)?.rolled_back_from
     }
 
     /// Whether the job's rollback has returned a worker to this checkpoint, and left it there.
@@ -68,10 +74,43 @@ impl State {
             name: self.workers[&id].name.worker.clone(),
             epoch: self.workers[&id].epoch,
             rolled_back_from,
+            is_by_stop: false,
         };
         let mut fenced: Vec<_> = before.into_iter().map(record).collect();
         fenced.sort_by(|a, b| a.name.cmp(&b.name));
         self.change_recovery(job, changes, |it| it.fenced = fenced);
+    }
+
+    /// Fences a job's workers so that their processes may resume, as after a rollback. Those that
+    /// a rollback has fenced already stay as they are, and can still join it.
+    pub(super) fn fence_for_stop(
+        &mut self,
+        job: &JobName,
+        by: &TakeoverInfo,
+        changes: &mut Vec<StoreChange>,
+    ) {
+        let rollback = self.recovery(job).rollback.as_ref();
+        let is_waiting = |id| rollback.is_some_and(|it| has(&it.waiting, id));
+        let running = self.roster_of(job).filter(|it| !is_waiting(it.id));
+        let running = running.map(|it| (it.id, self.rolled_back_from(it).unwrap_or(it.epoch)));
+
+        let mut fenced = Vec::new();
+        for (id, from) in running.collect::<Vec<_>>() {
+            self.fence_worker(id, by.clone(), changes);
+            fenced.push(FencedWorker {
+                name: self.workers[&id].name.worker.clone(),
+                epoch: self.workers[&id].epoch,
+                rolled_back_from: Some(from),
+                is_by_stop: true,
+            });
+        }
+        self.change_recovery(job, changes, |it| {
+            // The sort is stable, so the new record of a worker is the one that stays.
+            fenced.append(&mut it.fenced);
+            fenced.sort_by(|a, b| a.name.cmp(&b.name));
+            fenced.dedup_by(|a, b| a.name == b.name);
+            it.fenced = fenced;
+        });
     }
 
     /// Notes that a worker was restored for the last rollback. That restore may be repeated
@@ -145,4 +184,4 @@ impl State {
     }
 }
 
-message! { FencedWorker = pb::StoredFencedWorker { name, epoch, rolled_back_from } }
+message! { FencedWorker = pb::StoredFencedWorker { name, epoch, rolled_back_from, is_by_stop } }

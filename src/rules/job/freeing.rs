@@ -22,19 +22,23 @@ impl State {
             .filter_map(|id| self.journal_by_id(*id))
     }
 
-    /// The checkpoints that keep a compaction waiting, and that only the job's retention keeps.
+    /// The checkpoints that keep a compaction waiting or need released bytes, and that only the job's retention keeps.
     pub(crate) fn yielding_checkpoints(&self, worker: &Worker) -> Vec<CheckpointId> {
         let folds = self.journals_of(worker);
         let folds = Vec::from_iter(folds.filter_map(|it| Some((it.id, self.waiting_fold(it)?))));
-        let Some(line) = self.line_id(&worker.name.job).filter(|_| !folds.is_empty()) else {
+        let Some(line) = self.line_id(&worker.name.job) else {
             return Vec::new();
         };
 
         // A rollback returns a worker that lacks the line to its last checkpoint before it.
-        let older = worker.checkpoints.range(..=line).rev().skip(1);
+        let mut older = worker.checkpoints.range(..=line).rev();
+        let released = older.next().into_iter().flat_map(|it| &it.1.released);
         let is_in_the_way = |it: &Checkpoint| {
             let mut folds = folds.iter();
             folds.any(|(id, at)| (1..at.0).contains(&it.covered(*id).0))
+                || released
+                    .clone()
+                    .any(|(id, at)| it.covered(*id) > Offset::ZERO && it.needs_from(*id) < *at)
         };
         let yielding = older.filter(|(id, it)| is_in_the_way(it) && !self.is_kept(worker, **id));
         yielding.map(|(id, _)| *id).collect()

@@ -8,6 +8,8 @@
 //! rollback     returns all workers with checkpoints to one checkpoint
 //! fenced       the workers that the last rollback has fenced, until they write again
 //! setbacks     when the recovery line has gone back
+//! confirmed    the confirmed bytes of journals, and where some were discarded
+//! stop         `job stop` and `job start`
 //! removal      `job rm`, and the way back
 //! savepoints   named states of the job
 //! survivors    workers that have outlived a lost cluster
@@ -21,6 +23,7 @@
 //!
 //! A job gets its [`Recovery`] record when it first needs one. A usual checkpoint changes no record here.
 
+mod confirmed;
 mod consent;
 mod discards;
 mod export;
@@ -35,6 +38,7 @@ mod savepoints;
 mod setbacks;
 pub(crate) mod space;
 mod spent;
+mod stop;
 mod survivors;
 #[cfg(test)]
 mod tests;
@@ -53,7 +57,10 @@ pub(crate) use {
 
 use super::{State, StoreChange, Worker};
 use crate::{
-    domain::{CheckpointId, ClusterVersion, JobId, JobName, Rejected, WorkerId, wire::message},
+    domain::{
+        CheckpointId, ClusterVersion, JobId, JobName, Rejected, TakeoverInfo, WorkerId,
+        wire::{message, succession_from_pb, succession_to_pb},
+    },
     pb,
 };
 
@@ -69,6 +76,10 @@ pub(crate) struct Recovery {
     spent: Vec<SpentIds>,
     /// The user has said that the workers do not depend on each other.
     pub(crate) is_independent: bool,
+    /// The workers resume through a library, so nobody has to restore them.
+    pub(crate) resumes_itself: bool,
+    /// Who has stopped the job, until it is started again.
+    pub(crate) stop: Option<TakeoverInfo>,
     /// The last rollback of the whole job.
     pub(crate) rollback: Option<Rollback>,
     /// Sorted by name.
@@ -211,10 +222,12 @@ fn insert(workers: &mut Vec<WorkerId>, worker: WorkerId) {
 message! { Recovery = pb::StoredRecovery {
     rosters, discards, forgotten_before, rollback, left_out, savepoints, rewind, is_removed,
     has_lost_line, archives_run_only, appended_unix_s, removed_line, removals,
-    fenced, setbacks, reopened_line, cluster_restore, partial_rewinds, spent, is_independent
+    fenced, setbacks, reopened_line, cluster_restore, partial_rewinds, spent, is_independent,
+    resumes_itself, stop
 } }
 
 crate::domain::wire::fields! { |it|
+    TakeoverInfo = pb::Succession: succession_to_pb(it), succession_from_pb(Some(it));
     Roster = pb::StoredRoster: it.clone().into(), it.try_into();
     ClusterRestore = pb::StoredClusterRestore: it.clone().into(), it.try_into();
     Survivor = pb::StoredSurvivor: (*it).into(), it.try_into();

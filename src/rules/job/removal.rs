@@ -132,6 +132,7 @@ impl State {
         self.change_recovery(job, changes, |it| {
             let rosters = std::mem::take(&mut it.rosters);
             it.is_removed = true;
+            (it.stop, it.resumes_itself) = (None, false);
             it.has_lost_line |= line.is_some();
             if !is_recorded {
                 it.removed_line = it.removed_line.take().or(line);
@@ -156,6 +157,23 @@ impl State {
                 it.removals.remove(0);
             }
         });
+    }
+
+    /// A worker with a new name begins a new job. That has lost no line: the removed job keeps its own.
+    pub(in crate::rules) fn note_new_worker(
+        &mut self,
+        job: &JobName,
+        changes: &mut Vec<StoreChange>,
+    ) {
+        let recovery = self.recovery(job);
+        if self.needs_consent()
+            && recovery.is_removed
+            && recovery.last_removed_line().is_some()
+            && recovery.rosters.is_empty()
+            && self.roster_of(job).next().is_none()
+        {
+            self.change_recovery(job, changes, |it| it.has_lost_line = false);
+        }
     }
 
     /// Converts the records of removed jobs when the cluster reaches version 16.

@@ -115,6 +115,11 @@ impl State {
             return journal.stored_bytes();
         }
 
+        let released = line.needs_from(journal.id);
+        if released > saved.needs_from(journal.id) {
+            return released.since(saved.needs_from(journal.id));
+        }
+
         // Workers of early releases compact their journals themselves, by way of a copy.
         let names = &self.workers[&journal.owner].journals;
         let has_copy = fold_copy(&journal.name).is_some_and(|it| names.contains_key(&it));

@@ -41,6 +41,7 @@ impl State {
                 continue;
             };
             let checkpoint = Checkpoint {
+                released: BTreeMap::new(),
                 id: entry.id,
                 offsets: self.covered_by(&family, entry, (log, end)),
                 log_index,

@@ -131,6 +131,7 @@ impl State {
             self.spend_ids(owner, changes);
         }
 
+        let unconfirms = self.unconfirms(&self.workers[&owner], &dropped);
         let (worker, of_job) = self.checkpoints_mut(owner);
         let line = of_job.line().map(|it| it.id);
         for &id in &dropped {
@@ -147,6 +148,9 @@ impl State {
             let job = worker.name.job.clone();
             self.note_dropped((&job, owner), &dropped, line, changes);
             self.release_saved(&removed, changes);
+            if unconfirms {
+                self.note_unconfirmed(&job, changes);
+            }
         }
     }
 }

@@ -35,7 +35,12 @@ use crate::{
 };
 use crate::{
     domain::JobName,
-    rules::{State, job::Recovery, state::ClusterRecord},
+    rules::{
+        State,
+        checkpoint::{offsets_from_pb, offsets_to_pb},
+        job::Recovery,
+        state::ClusterRecord,
+    },
 };
 
 pub(crate) use place::Place;
@@ -146,6 +151,9 @@ pub(crate) fn encode_journal(journal: &Journal) -> Vec<u8> {
         scan: journal.scan.as_ref().map(Into::into),
         fold: journal.fold.map(Into::into),
         base_of: journal.base_of.map_or(0, |whole| whole.0),
+        first: journal.first.0,
+        confirmed_cuts: Some(journal.confirmed_cuts.clone())
+            .filter(|it| *it != pb::ConfirmedCuts::default()),
     };
     seal(&stored.encode_to_vec())
 }
@@ -183,6 +191,8 @@ pub(crate) fn decode_journal(raw: Bytes) -> Result<Journal, CodecError> {
         base_of: Some(stored.base_of)
             .filter(|whole| *whole > 0)
             .map(JournalId),
+        first: Offset(stored.first),
+        confirmed_cuts: stored.confirmed_cuts.unwrap_or_default(),
     })
 }
 
@@ -302,6 +312,7 @@ pub(crate) fn encode_checkpoint(checkpoint: &Checkpoint) -> Vec<u8> {
         log_index: checkpoint.log_index,
         at_unix_ms: checkpoint.at_unix_ms,
         found: checkpoint.found,
+        released: offsets_to_pb(&checkpoint.released),
     };
     seal(&stored.encode_to_vec())
 }
@@ -333,6 +344,7 @@ pub(crate) fn decode_checkpoint(raw: Bytes) -> Result<Checkpoint, CodecError> {
         log_index: stored.log_index,
         at_unix_ms: stored.at_unix_ms,
         found: stored.found,
+        released: offsets_from_pb(stored.released),
     })
 }
 

@@ -41,6 +41,8 @@ fn journals() -> impl Strategy<Value = Journal> {
             (scan, (fold, base_of)),
         )| {
             Journal {
+                first: Offset::ZERO,
+                confirmed_cuts: pb::ConfirmedCuts::default(),
                 id: JournalId(id),
                 owner: WorkerId(owner),
                 name,
@@ -146,6 +148,7 @@ fn checkpoints() -> impl Strategy<Value = Checkpoint> {
     let numbers = (samples::number(), samples::number());
     (samples::checkpoint_id(), offsets, numbers, any::<bool>()).prop_map(
         |(id, offsets, (log_index, at_unix_ms), found)| Checkpoint {
+            released: BTreeMap::new(),
             id,
             offsets,
             log_index,

@@ -72,6 +72,24 @@ async fn a_stopped_worker_stays_stopped_on_all_hosts_and_can_be_rewound() {
 }
 
 #[tokio::test]
+async fn a_stopped_job_has_no_running_program_until_it_is_started() {
+    let Some((cluster, a, _)) = two_hosts().await else {
+        return;
+    };
+    let mut run = a.start(&format!("$RUN {PROGRAM}"));
+    run.says("up\n").await;
+    a.sh("$BIN job bookmark shop early; $BIN job stop shop; $BIN job stop shop")
+        .await;
+    assert_eq!(a.sh(LOG).await, "start stop\n");
+    a.sh("$BIN job rewind shop --at early --yes").await;
+    assert_eq!(shown(&cluster).await["program"]["state"], "stopped");
+    a.sh("$BIN job start shop; $BIN job start shop").await;
+    assert_eq!(a.sh(LOG).await, "start start\n");
+    drop(run);
+    cluster.finish().await;
+}
+
+#[tokio::test]
 async fn a_host_without_standby_waits_for_the_start_and_failures_are_reported() {
     let Some((cluster, a, _)) = two_hosts().await else {
         return;

@@ -228,6 +228,7 @@ mod tests {
                     epoch: crate::domain::Epoch(1),
                     restart_cut: None,
                     padding: None,
+                    released: crate::domain::Offset::ZERO,
                 };
                 (name.parse().unwrap(), listed)
             });

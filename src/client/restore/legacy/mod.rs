@@ -120,6 +120,7 @@ impl Legacy {
                 epoch: taken.epoch,
                 restart_cut: None,
                 padding: None,
+                released: Offset::ZERO,
             };
             (name.clone(), listed)
         });
@@ -186,6 +187,7 @@ impl Legacy {
             refused: replayed.refused,
             torn: Vec::new(),
             fetched: Default::default(),
+            released: Default::default(),
             legacy: Some(LegacyReport {
                 prefix: self.family.prefix.clone(),
                 rolls_back_to: startable.checkpoint,

@@ -1,4 +1,5 @@
 mod consent;
+mod output;
 mod removals;
 mod survivors;
 
@@ -126,6 +127,7 @@ impl Job {
     fn try_make(&mut self, name: &str, id: CheckpointId, journal: &str) -> Result<u64, Rejected> {
         let tail = self.write(name, journal, 1);
         self.apply(&Command::CommitCheckpoint(CommitCheckpoint {
+            released: BTreeMap::new(),
             worker: self.worker(name).name.clone(),
             epoch: self.worker(name).epoch,
             id,

@@ -141,6 +141,7 @@ fn a_survivor_commits_raw_bytes_only_after_a_rollback_or_on_its_word() {
         it.accept(&open_raw(it.worker("a").epoch.0, None));
         let commit = |it: &Job, id, is_complete| {
             Command::CommitCheckpoint(CommitCheckpoint {
+                released: BTreeMap::new(),
                 worker: it.worker("a").name.clone(),
                 epoch: it.worker("a").epoch,
                 id,

@@ -301,6 +301,7 @@ impl World {
             (journal_name(*journal), self.offset(worker, *journal, *at))
         };
         Command::CommitCheckpoint(CommitCheckpoint {
+            released: BTreeMap::new(),
             worker: worker_ref(worker),
             epoch: self.epoch(worker, held),
             id: self.id(worker, id),

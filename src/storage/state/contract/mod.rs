@@ -476,6 +476,7 @@ fn records_come_back_through_load(open: &impl Fn(&Path) -> Opened) {
     driver.append(journal, b"0123456789");
     for number in 1..4 {
         driver.apply(&Command::CommitCheckpoint(CommitCheckpoint {
+            released: BTreeMap::new(),
             worker: worker(),
             epoch: Epoch(1),
             id: CheckpointId {
@@ -512,6 +513,7 @@ fn a_deleted_record_is_gone(open: &impl Fn(&Path) -> Opened) {
     driver.append(journal, b"0123456789");
     for number in 1..4 {
         driver.apply(&Command::CommitCheckpoint(CommitCheckpoint {
+            released: BTreeMap::new(),
             worker: worker(),
             epoch: Epoch(1),
             id: CheckpointId {

@@ -1,0 +1,119 @@
+//! Which bytes of a journal are confirmed, and where confirmed bytes were discarded.
+//!
+//! A rollback to the recovery line discards none of them, and so leaves no record here. The ids in
+//! the records are the state's hash, which is different for each command of each cluster.
+
+use super::has;
+use crate::{
+    domain::{
+        CheckpointId, ClusterVersion, JobName, JournalId, JournalKind, Offset,
+        wire::checkpoint_id_to_pb,
+    },
+    pb,
+    rules::{Journal, State, StoreChange, Worker},
+};
+
+impl State {
+    /// Whether the cluster records the cuts and the released bytes of raw journals.
+    pub(crate) fn records_raw_journals(&self) -> bool {
+        self.version() >= ClusterVersion::CONSENT
+    }
+
+    /// A worker's newest checkpoint that was complete with this worker. Another job of the same
+    /// name may have completed the same ids, and so may its own job after the worker has left.
+    pub(in crate::rules) fn confirmed_checkpoint(&self, worker: &Worker) -> Option<CheckpointId> {
+        let recovery = self.recovery(&worker.name.job);
+        let reopened = recovery.reopened_line.filter(|_| worker.is_in_roster());
+        let ids = worker.checkpoints.keys().copied();
+        match self.line_with(worker).max(reopened) {
+            Some(line) => worker
+                .checkpoints
+                .range(..=line)
+                .next_back()
+                .map(|it| *it.0),
+            None => ids.rev().find(|id| {
+                let removed = recovery.removals.iter().filter_map(|it| it.roster_at(*id));
+                let mut rosters = removed
+                    .map(|it| &*it.workers)
+                    .chain(recovery.recorded_workers(*id));
+                rosters.any(|it| has(it, worker.id))
+            }),
+        }
+    }
+
+    /// The confirmed bytes of a journal, as a reader is told.
+    pub(crate) fn confirmed(&self, journal: &Journal) -> pb::Confirmed {
+        let worker = self.workers.get(&journal.owner);
+        let Some(worker) = worker.filter(|it| !self.leases.contains_key(&it.id)) else {
+            return pb::Confirmed::default();
+        };
+        let (job, newest) = (&worker.name.job, self.confirmed_checkpoint(worker));
+        let confirmed = newest.into_iter();
+        let confirmed = confirmed.flat_map(|id| worker.checkpoints.range(..=id));
+        let mut ends = confirmed.map(|(_, it)| it.covered(journal.id));
+        let last = ends.next_back().unwrap_or_default();
+        let end = ends.fold(last, Offset::max);
+
+        let has_checkpoints = !worker.checkpoints.is_empty()
+            || self.recovery(job).resumes_itself
+            || self.jobs[job].checkpoints.newest().is_some();
+        pb::Confirmed {
+            end: end.0,
+            checkpoint: newest.map(checkpoint_id_to_pb),
+            awaits_checkpoints: has_checkpoints && journal.kind == JournalKind::Raw,
+            // A worker removes a journal by leaving it out of its checkpoints.
+            is_journal_removed: last < end,
+            is_worker_removed: !worker.is_in_roster(),
+            cuts: Some(journal.confirmed_cuts.clone()),
+        }
+    }
+
+    /// Whether the loss of these checkpoints takes back the confirmation of a worker's bytes. The
+    /// old checkpoints of a worker that has left the job just expire.
+    pub(in crate::rules) fn unconfirms(&self, worker: &Worker, dropped: &[CheckpointId]) -> bool {
+        let is_dropped = |id: Option<CheckpointId>| id.is_some_and(|it| dropped.contains(&it));
+        !dropped.is_empty()
+            && is_dropped(self.confirmed_checkpoint(worker))
+            && (worker.is_in_roster() || is_dropped(worker.newest_checkpoint().map(|it| it.id)))
+    }
+
+    /// Records in a job's raw journals that only the bytes which are confirmed now are sure to stay.
+    pub(in crate::rules) fn note_unconfirmed(
+        &mut self,
+        job: &JobName,
+        changes: &mut Vec<StoreChange>,
+    ) {
+        if !self.records_raw_journals() {
+            return;
+        }
+        let ids = self.workers_of(job).flat_map(|it| it.journals.values());
+        let raw = ids.map(|id| &self.journals[id]);
+        let raw = raw.filter(|it| it.kind == JournalKind::Raw);
+        let ends = Vec::from_iter(raw.map(|it| (it.id, Offset(self.confirmed(it).end))));
+        for (id, end) in ends {
+            if let Some(journal) = self.journals.get_mut(&id) {
+                journal.confirmed_cuts.add(self.counters.hash, end);
+                changes.push(StoreChange::Journal(id));
+            }
+        }
+    }
+
+    /// Makes a new raw journal differ from all earlier ones of its name.
+    pub(in crate::rules) fn give_origin(&self, journal: &mut Journal) {
+        if journal.kind == JournalKind::Raw && self.records_raw_journals() {
+            journal.confirmed_cuts.origin = self.counters.hash;
+        }
+    }
+
+    /// A rollback empties a journal that its worker has removed. Whatever is written under that name
+    /// later is another journal, unless the consumers were told to begin again.
+    pub(in crate::rules) fn note_emptied(&mut self, id: JournalId) {
+        let mut journal = self.journals[&id].clone();
+        let cuts = &mut journal.confirmed_cuts.cuts;
+        if cuts.last().is_none_or(|it| it.at > 0) {
+            cuts.clear();
+            self.give_origin(&mut journal);
+            self.journals.insert(id, journal);
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! `job stop` and `job start`.
+//!
+//! A stop changes no data. It fences the workers, and tells the programs of `run` to end.
+
+use super::Refusal;
+use crate::{
+    domain::{JobName, Rejected, TakeoverInfo},
+    rules::{ControlProgram, State, StoreChange, Worker},
+};
+
+impl State {
+    /// Refuses the writes of a stopped job. A program of `run` may still send its last changes.
+    pub(in crate::rules) fn check_not_stopped(&self, worker: &Worker) -> Result<(), Rejected> {
+        let job = &worker.name.job;
+        match &self.recovery(job).stop {
+            Some(stop) if !self.leases.contains_key(&worker.id) => Err(Rejected::JobStopped {
+                job: job.clone(),
+                by: stop.by.clone(),
+            }),
+            _ => Ok(()),
+        }
+    }
+
+    /// A rewind stops and starts the programs itself, and some may not be rewound yet.
+    pub(in crate::rules) fn check_no_rewind(&self, job: &JobName) -> Result<(), Refusal> {
+        match self.undisturbed_rewind(job) {
+            Some(_) => Err(Refusal::Other(
+                "a rewind of the job is under way or was interrupted; let it end, or repeat it"
+                    .into(),
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Stops a job or starts it, unless it is in that state already.
+    pub(in crate::rules) fn set_stopped(
+        &mut self,
+        job: &JobName,
+        stopped: bool,
+        by: &TakeoverInfo,
+        changes: &mut Vec<StoreChange>,
+    ) -> Result<(), Rejected> {
+        let programs = self.programs_of(job);
+        let programs = programs.filter(|it| self.stopped_at(it).is_some() != stopped);
+        let controls = programs.map(|it| ControlProgram {
+            worker: it.name.clone(),
+            stopped,
+            restart_epoch: if stopped { 0 } else { it.epoch.0 },
+            by: by.by.clone(),
+            at_unix_ms: by.at_unix_ms,
+        });
+        for control in controls.collect::<Vec<_>>() {
+            self.control_program(&control, changes)?;
+        }
+
+        if self.recovery(job).stop.is_some() != stopped {
+            if stopped {
+                self.fence_for_stop(job, by, changes);
+            }
+            self.change_recovery(job, changes, |it| it.stop = stopped.then(|| by.clone()));
+        }
+        Ok(())
+    }
+}
