@@ -193,7 +193,7 @@ class View(NamedTuple):
         run = world.product.run
         workers = {it["worker"].split("/")[1]: it for it in run(f"worker list {name}").succeeds().json["workers"]}
         journals = {
-            worker: run(f"journal read {name}/{worker}/state").succeeds().stdout if it["bytes"] else ""
+            worker: run(f"journal read {name}/{worker}/state --unconfirmed").succeeds().stdout if it["bytes"] else ""
             for worker, it in workers.items()
         }
         roster = {worker for worker, it in workers.items() if it["retired_at_unix_ms"] is None}

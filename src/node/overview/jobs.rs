@@ -77,6 +77,7 @@ impl<'a> WorkerSummary<'a> {
             .filter(|_| state.line_waits_for(worker));
         let line = made.and_then(JobCheckpoints::line);
         let waited = made
+            .filter(|_| state.recovery(&worker.name.job).stop.is_none())
             .and_then(|made| made.awaited_since(worker))
             .map(|since| now.saturating_sub(since));
         let limit = context.config.worker_late_after;
