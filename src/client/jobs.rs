@@ -202,22 +202,27 @@ impl Client {
     /// `run` to end. No data changes. `by` says who asks, as free text.
     ///
     /// # Errors
-    /// As [`Client::set_independent`].
+    /// `Rejected` with `UnknownJob`; `Refused` until all servers are upgraded; or as any call.
     pub async fn stop_job(&self, job: &JobName, by: &str) -> Result<(), ClientError> {
-        let mut request = change(job, 0, Step::Stopped(true));
-        request.by = by.into();
-        let what = format!("stop job {job}");
-        self.change_job(&what, request).await.map(drop)
+        self.set_stopped(job, true, by).await
     }
 
     /// Lets a stopped job go on, and starts all its programs under `run`.
     ///
     /// # Errors
-    /// As [`Client::set_independent`].
+    /// `Rejected` with `UnknownJob`; `Refused` until all servers are upgraded; or as any call.
     pub async fn start_job(&self, job: &JobName, by: &str) -> Result<(), ClientError> {
-        let mut request = change(job, 0, Step::Stopped(false));
+        self.set_stopped(job, false, by).await
+    }
+
+    async fn set_stopped(&self, job: &JobName, is: bool, by: &str) -> Result<(), ClientError> {
+        let what = format!("{} job {job}", if is { "stop" } else { "start" });
+        if self.version_for(job).await? < ClusterVersion::CONSENT {
+            let why = "this needs version 18 of the cluster: upgrade all servers first".into();
+            return Err(ClientError::Refused { what, why });
+        }
+        let mut request = change(job, 0, Step::Stopped(is));
         request.by = by.into();
-        let what = format!("start job {job}");
         self.change_job(&what, request).await.map(drop)
     }
 

@@ -81,12 +81,6 @@ impl Cursor {
     pub(crate) fn is_plain(&self) -> bool {
         self.seen.is_none()
     }
-
-    /// The cursor at an earlier offset of the same bytes.
-    pub(crate) fn back_to(&self, offset: Offset) -> Option<Self> {
-        let seen = self.seen.clone();
-        (offset <= self.offset).then_some(Self { offset, seen })
-    }
 }
 
 impl From<Offset> for Cursor {

@@ -46,6 +46,8 @@ pub struct Journal {
     pub first: Offset,
     /// Where confirmed bytes of a raw journal were discarded.
     pub confirmed_cuts: crate::pb::ConfirmedCuts,
+    /// A checkpoint has covered a raw journal up to here, and the next one less of it. Otherwise 0.
+    pub once_covered: Offset,
 }
 
 /// The beginning of a journal whose history was folded: other bytes, which make the same files, and are fewer. Offsets stay as they
@@ -106,6 +108,7 @@ impl Journal {
             fold: None,
             base_of: None,
             first: Offset::ZERO,
+            once_covered: Offset::ZERO,
             confirmed_cuts: crate::pb::ConfirmedCuts::default(),
         }
     }

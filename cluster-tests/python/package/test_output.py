@@ -85,6 +85,9 @@ class Output(WithServers):
 
         again = self.outside.follow(self.out, caught.exception.cursor)
         self.assertEqual(next(again), b"c;dave dave;")
+        self.assertEqual(self.outside.read(self.out), b"ann;c;dave dave;")
+        self.assertRaises(dos.Rewound, self.outside.read, self.out, stored[1])
+        self.assertEqual(self.outside.read(self.out, 16), b"")
         self.write(b"fay;")
         self.assertEqual(dos.connect().read(self.out, again.cursor), b"fay;")
 

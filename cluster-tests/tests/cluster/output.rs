@@ -130,7 +130,7 @@ async fn a_stopped_job_takes_no_writes_and_loses_none() {
     sh(&cluster, "emit ann,; commit 1; $dos job rollback job").await;
     sh(&cluster, "emit bob,; commit 1:2; emit eve,").await;
     refused(&cluster, "$dos job stop job; commit 1:3", &["job stop"]).await;
-    for write in ["emit x", "commit 1:3"] {
+    for write in ["emit x", "commit 1:3", "$dos worker open job/new"] {
         refused(&cluster, write, &["was stopped by", "job start job"]).await;
     }
     let shown = sh(&cluster, "$dos job show job").await;

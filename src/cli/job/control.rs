@@ -89,7 +89,7 @@ impl JobControl {
         {
             context
                 .output
-                .talk("next: start the workers that the stop has fenced, as after a takeover");
+                .talk("next: start the workers that the stop has fenced. A mirror needs --adopt, a script a new epoch from `worker open`, and any other a `restore`");
         }
         Ok(Exit::Done)
     }

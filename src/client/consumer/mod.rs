@@ -210,7 +210,11 @@ impl Consumer {
             check_cursor(journal, stat, cursor)?;
         } else if only_confirmed && !is_own {
             let known = self.with_seen(journal, |it| it.cursor_at(from));
-            check_cursor(journal, stat, known.as_ref().unwrap_or(cursor))?;
+            let checked = check_cursor(journal, stat, known.as_ref().unwrap_or(cursor));
+            if let Err(ClientError::Rewound { valid, .. }) = &checked {
+                self.with_seen(journal, |it| it.note_confirmed(valid.clone()));
+            }
+            checked?;
         }
         self.check_continuation(journal, stat, from).await?;
 
@@ -224,6 +228,7 @@ impl Consumer {
         self.with_seen(journal, |it| {
             it.note_read(stat, from, &bytes, !only_confirmed);
             if only_confirmed && from <= end {
+                it.note_confirmed(stat.cursor(from));
                 it.note_confirmed(after.clone());
             }
         });
@@ -334,8 +339,8 @@ pub(crate) fn check_cursor(
         }),
         None => Err(ClientError::Refused {
             what: format!("read journal {journal} at {cursor}"),
-            why: "that cursor is of another journal, or of a removed one of this name; to read \
-                  this one, start at 0"
+            why: "that cursor is of another journal, or of one of this name that was removed or \
+                  lost with a cluster; to read this one, start at 0"
                 .into(),
         }),
     }

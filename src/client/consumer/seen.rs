@@ -78,20 +78,21 @@ pub(super) struct Seen {
     current: Run,
     /// The newest comes first.
     earlier: VecDeque<Run>,
-    /// The end of the confirmed bytes that were read.
-    confirmed: Cursor,
+    /// Where the last reads of confirmed bytes began and ended, the newest first.
+    confirmed: VecDeque<Cursor>,
 }
 
 impl Seen {
-    /// Makes a cursor of a plain offset that earlier reads of confirmed bytes have reached.
+    /// Makes a cursor of a plain offset that an earlier read has given out. Any other offset may
+    /// have been stored before a rewind, even if this reader has passed it since.
     pub(super) fn cursor_at(&self, at: Offset) -> Option<Cursor> {
-        self.confirmed.back_to(at)
+        self.confirmed.iter().find(|it| it.offset() == at).cloned()
     }
 
-    pub(super) fn note_confirmed(&mut self, end: Cursor) {
-        if self.cursor_at(end.offset()).as_ref() != Some(&end) {
-            self.confirmed = end;
-        }
+    pub(super) fn note_confirmed(&mut self, cursor: Cursor) {
+        self.confirmed.retain(|it| it.offset() != cursor.offset());
+        self.confirmed.push_front(cursor);
+        self.confirmed.truncate(ENDS_MAX);
     }
 
     pub(super) fn precondition(&mut self, journal: &pb::JournalStat, at: Offset) -> Precondition {

@@ -91,6 +91,7 @@ impl State {
         }
         self.rejoin(owner, changes);
         self.note_writing(owner, changes);
+        self.note_uncovered(owner, &checkpoint, changes);
         self.add_checkpoint(owner, checkpoint, changes);
         Ok(Outcome::CheckpointCommitted { log_index })
     }

@@ -25,6 +25,9 @@ impl State {
         changes: &mut Vec<StoreChange>,
     ) -> Result<Outcome, Rejected> {
         let worker = self.worker(&it.worker)?;
+        if !it.stopped {
+            self.check_job_runs(&it.worker.job)?;
+        }
         let (id, epoch) = (worker.id, worker.epoch);
         if let Some(lease) = self.leases.get_mut(&id) {
             let last = lease.control.take().unwrap_or_default();

@@ -49,6 +49,7 @@ impl State {
                 worker: open.worker.clone(),
             });
         }
+        self.check_job_runs(&open.worker.job)?;
         if self.workers.len() >= WORKERS_MAX {
             return Err(Rejected::TooMany {
                 what: what::WORKERS,

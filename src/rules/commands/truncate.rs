@@ -64,9 +64,7 @@ impl State {
         let is_cut = journal.cut(at);
         if is_cut {
             changes.push(StoreChange::Cut { journal: id, at });
-            if at == Offset::ZERO {
-                self.note_emptied(id);
-            }
+            self.note_cut(id, at);
             self.releasing(id, changes, |state, changes| {
                 state.cut_history(id, at, changes)
             });

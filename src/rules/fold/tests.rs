@@ -46,6 +46,7 @@ type Files = BTreeMap<Bytes, Vec<u8>>;
 fn journal(fold: Option<Fold>) -> Journal {
     Journal {
         first: Offset::ZERO,
+        once_covered: Offset::ZERO,
         confirmed_cuts: crate::pb::ConfirmedCuts::default(),
         id: JournalId(1),
         owner: WorkerId(1),

@@ -243,6 +243,7 @@ fn scanned_journal() -> Journal {
 fn records() -> Vec<(&'static str, Vec<u8>)> {
     let journal = Journal {
         first: Offset::ZERO,
+        once_covered: Offset::ZERO,
         confirmed_cuts: pb::ConfirmedCuts::default(),
         id: JournalId(5),
         owner: WorkerId(1),

@@ -6,11 +6,11 @@
 use super::has;
 use crate::{
     domain::{
-        CheckpointId, ClusterVersion, JobName, JournalId, JournalKind, Offset,
+        CheckpointId, ClusterVersion, JobName, JournalId, JournalKind, Offset, WorkerId,
         wire::checkpoint_id_to_pb,
     },
     pb,
-    rules::{Journal, State, StoreChange, Worker},
+    rules::{Checkpoint, Journal, State, StoreChange, Worker},
 };
 
 impl State {
@@ -105,15 +105,44 @@ impl State {
         }
     }
 
-    /// A rollback empties a journal that its worker has removed. Whatever is written under that name
-    /// later is another journal, unless the consumers were told to begin again.
-    pub(in crate::rules) fn note_emptied(&mut self, id: JournalId) {
-        let mut journal = self.journals[&id].clone();
-        let cuts = &mut journal.confirmed_cuts.cuts;
-        if cuts.last().is_none_or(|it| it.at > 0) {
-            cuts.clear();
-            self.give_origin(&mut journal);
-            self.journals.insert(id, journal);
+    /// Notes the raw journals of which a worker's next checkpoint covers less than its newest.
+    pub(in crate::rules) fn note_uncovered(
+        &mut self,
+        owner: WorkerId,
+        next: &Checkpoint,
+        changes: &mut Vec<StoreChange>,
+    ) {
+        let newest = self.workers[&owner].newest_checkpoint();
+        let Some(newest) = newest.filter(|_| self.records_raw_journals()) else {
+            return;
+        };
+        for (id, end) in newest
+            .offsets
+            .iter()
+            .filter(|it| *it.1 > next.covered(*it.0))
+        {
+            let journal = self.journals.get_mut(id);
+            if let Some(journal) = journal.filter(|it| it.kind == JournalKind::Raw) {
+                journal.once_covered = journal.once_covered.max(*end);
+                changes.push(StoreChange::Journal(*id));
+            }
+        }
+    }
+
+    /// Even a rollback to the line cuts such bytes, although they may have been confirmed. If that
+    /// empties a journal, its worker has removed it, and whatever follows is another journal.
+    pub(in crate::rules) fn note_cut(&mut self, id: JournalId, at: Offset) {
+        let command = self.counters.hash;
+        let Some(journal) = self.journals.get_mut(&id).filter(|it| at < it.once_covered) else {
+            return;
+        };
+        journal.once_covered = Offset::ZERO;
+        let cuts = &mut journal.confirmed_cuts;
+        let is_rewound = cuts.cuts.last().is_some_and(|it| it.id == command);
+        if at > Offset::ZERO || is_rewound {
+            cuts.add(command, at);
+        } else {
+            (cuts.origin, cuts.cuts) = (command, Vec::new());
         }
     }
 }

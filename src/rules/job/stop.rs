@@ -11,14 +11,20 @@ use crate::{
 impl State {
     /// Refuses the writes of a stopped job. A program of `run` may still send its last changes.
     pub(in crate::rules) fn check_not_stopped(&self, worker: &Worker) -> Result<(), Rejected> {
-        let job = &worker.name.job;
-        match &self.recovery(job).stop {
-            Some(stop) if !self.leases.contains_key(&worker.id) => Err(Rejected::JobStopped {
+        match self.leases.contains_key(&worker.id) {
+            true => Ok(()),
+            false => self.check_job_runs(&worker.name.job),
+        }
+    }
+
+    /// Refuses a new worker of a stopped job, and the start of one of its programs.
+    pub(in crate::rules) fn check_job_runs(&self, job: &JobName) -> Result<(), Rejected> {
+        self.recovery(job).stop.as_ref().map_or(Ok(()), |stop| {
+            Err(Rejected::JobStopped {
                 job: job.clone(),
                 by: stop.by.clone(),
-            }),
-            _ => Ok(()),
-        }
+            })
+        })
     }
 
     /// A rewind stops and starts the programs itself, and some may not be rewound yet.
@@ -49,15 +55,16 @@ impl State {
             by: by.by.clone(),
             at_unix_ms: by.at_unix_ms,
         });
-        for control in controls.collect::<Vec<_>>() {
-            self.control_program(&control, changes)?;
-        }
+        let controls = Vec::from_iter(controls);
 
         if self.recovery(job).stop.is_some() != stopped {
             if stopped {
                 self.fence_for_stop(job, by, changes);
             }
             self.change_recovery(job, changes, |it| it.stop = stopped.then(|| by.clone()));
+        }
+        for control in &controls {
+            self.control_program(control, changes)?;
         }
         Ok(())
     }

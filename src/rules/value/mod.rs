@@ -152,6 +152,7 @@ pub(crate) fn encode_journal(journal: &Journal) -> Vec<u8> {
         fold: journal.fold.map(Into::into),
         base_of: journal.base_of.map_or(0, |whole| whole.0),
         first: journal.first.0,
+        once_covered: journal.once_covered.0,
         confirmed_cuts: Some(journal.confirmed_cuts.clone())
             .filter(|it| *it != pb::ConfirmedCuts::default()),
     };
@@ -192,6 +193,7 @@ pub(crate) fn decode_journal(raw: Bytes) -> Result<Journal, CodecError> {
             .filter(|whole| *whole > 0)
             .map(JournalId),
         first: Offset(stored.first),
+        once_covered: Offset(stored.once_covered),
         confirmed_cuts: stored.confirmed_cuts.unwrap_or_default(),
     })
 }

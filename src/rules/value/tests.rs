@@ -42,6 +42,7 @@ fn journals() -> impl Strategy<Value = Journal> {
         )| {
             Journal {
                 first: Offset::ZERO,
+                once_covered: Offset::ZERO,
                 confirmed_cuts: pb::ConfirmedCuts::default(),
                 id: JournalId(id),
                 owner: WorkerId(owner),

@@ -81,6 +81,13 @@ async fn a_stopped_job_has_no_running_program_until_it_is_started() {
     a.sh("$BIN job bookmark shop early; $BIN job stop shop; $BIN job stop shop")
         .await;
     assert_eq!(a.sh(LOG).await, "start stop\n");
+    for start in [
+        "worker start shop/db",
+        "run shop/new --dir /srv/new -- true",
+    ] {
+        a.fails(&format!("$BIN {start}"), 4, &["job start shop"])
+            .await;
+    }
     a.sh("$BIN job rewind shop --at early --yes").await;
     assert_eq!(shown(&cluster).await["program"]["state"], "stopped");
     a.sh("$BIN job start shop; $BIN job start shop").await;

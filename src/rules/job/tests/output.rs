@@ -71,6 +71,28 @@ fn only_the_loss_of_confirmed_bytes_is_recorded_and_in_the_journals_of_all_worke
 }
 
 #[test]
+fn a_rollback_to_a_line_that_covers_less_is_a_cut_and_one_that_empties_makes_another_journal() {
+    for (covered, valid) in [(2, Some(Offset(2))), (0, None)] {
+        let mut it = Job::at(&["a"], 0);
+        it.emit("a", "1", 0);
+        it.emit("a", "2", 0);
+        it.accept(&Command::CommitCheckpoint(CommitCheckpoint {
+            worker: it.worker("a").name.clone(),
+            epoch: it.worker("a").epoch,
+            id: id("3"),
+            offsets: [("out".parse().unwrap(), Offset(covered))].into(),
+            released: BTreeMap::new(),
+            at_unix_ms: 1,
+            is_complete: false,
+        }));
+        let cursor = it.out("a").confirmed_cuts.cursor(Offset(4));
+        it.expire();
+        it.roll_back(|_| ()).unwrap();
+        assert_eq!(it.out("a").confirmed_cuts.valid_part(&cursor), valid);
+    }
+}
+
+#[test]
 fn a_checkpoint_that_the_others_complete_without_a_worker_confirms_nothing_of_it() {
     let mut it = Job::at(&["a", "b"], 0);
     it.emit("a", "1", 0);

@@ -55,14 +55,15 @@ fn a_new_job_under_the_same_name_leaves_the_removed_one_intact() {
     let mut it = removed();
     it.accept(&set_retention(Some("j"), Some(0), Some(u64::MAX)));
     it.open("c");
-    assert_eq!(it.roll_back(|it| it.allow_empty = true), None);
-    it.all_make(&["c"], "1");
+    let emptied = it.roll_back(|it| it.allow_empty = true).unwrap();
+    assert_eq!(emptied.workers, [it.worker("c").id]);
+    it.all_make(&["c"], "1:1");
     assert_eq!(it.roll_back(|_| {}).unwrap().workers, [it.worker("c").id]);
-    it.all_make(&["c"], "1:9");
+    it.all_make(&["c"], "2:9");
     it.expire();
 
     let done = it.roll_back(|it| it.checkpoint = Some(checkpoint_id_to_pb(id("4"))));
-    assert_eq!(done.unwrap().discarded_line, Some(id("1:9")));
+    assert_eq!(done.unwrap().discarded_line, Some(id("2:9")));
     assert_eq!(tails(&it, &["a", "b"]), [4, 4]);
     assert_eq!(it.bench.state.line_id(&job()), Some(id("4")));
     assert!(!it.worker("c").is_in_roster());
