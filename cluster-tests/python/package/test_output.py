@@ -77,6 +77,7 @@ class Output(WithServers):
             self.write(more)
             for follower in [
                 live,
+                self.cluster.follow(self.out, stored[1]),
                 *(dos.connect().follow(self.out, it) for it in stored),
             ]:
                 with self.assertRaises(dos.Rewound) as caught:

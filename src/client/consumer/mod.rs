@@ -51,6 +51,8 @@ pub struct Chunk {
 enum Extent {
     Usual,
     Confirmed,
+    /// The confirmed ones, for a reader whose position does not roll back with the job.
+    Followed,
     Durable,
 }
 
@@ -125,7 +127,7 @@ impl Consumer {
         let (job, mut reminder, mut awaited) = (&journal.owner.job, Reminder::new(), None);
         let wanted = || (from.clone(), bytes_max.max(1));
         loop {
-            let found = through_outages(|| self.read_some(journal, wanted(), Extent::Confirmed));
+            let found = through_outages(|| self.read_some(journal, wanted(), Extent::Followed));
             let line = match found.await {
                 Ok(chunk) if chunk.bytes.is_empty() => chunk.checkpoint,
                 Err(error)
@@ -188,19 +190,19 @@ impl Consumer {
         (cursor, bytes_max): (&Cursor, usize),
         extent: Extent,
     ) -> Result<Chunk, ClientError> {
-        let is_own = {
+        let is_own = !matches!(extent, Extent::Followed) && {
             let own_jobs = self.client.inner.own_jobs.lock();
             own_jobs.contains(&journal.owner.job)
         };
         let only_confirmed = match extent {
             Extent::Usual => !is_own && stat.awaits_checkpoints(),
-            Extent::Confirmed if stat.confirmed.is_none() => {
+            Extent::Confirmed | Extent::Followed if stat.confirmed.is_none() => {
                 return Err(ClientError::Refused {
                     what: format!("read the confirmed bytes of journal {journal}"),
                     why: "a server runs release 0.6.0; upgrade the servers first".into(),
                 });
             }
-            Extent::Confirmed => true,
+            Extent::Confirmed | Extent::Followed => true,
             Extent::Durable => false,
         };
 
