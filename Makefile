@@ -15,7 +15,7 @@ TOOLS = $(HOME)/.cache/dos-cluster/tools
 INSTALL_TOOL = .ci/cargo-tool $@
 NEXTEST_VERSION := $(shell sed -n 's/^nextest-version = "\(.*\)"/\1/p' .config/nextest.toml)
 export DOS_TEST_NEXTEST = $(TOOLS)/cargo-nextest-$(NEXTEST_VERSION)/bin/cargo-nextest
-CARGO_FUZZ = $(TOOLS)/cargo-fuzz-0.13.1
+CARGO_FUZZ = $(TOOLS)/cargo-fuzz-0.13.2
 RUN_FUZZ = CARGO_TARGET_DIR=$(FUZZ_TARGET_DIR) $(CARGO_FUZZ)/bin/cargo-fuzz fuzz run -s none --features fuzzer --fuzz-dir cluster-tests/fuzz
 CARGO_DEB = $(TOOLS)/cargo-deb-3.8.0
 CARGO_DENY = $(TOOLS)/cargo-deny-0.19.0
@@ -474,9 +474,11 @@ $(PROMETHEUS) $(NGINX) $(ETCD):
 	mkdir -p $(@D:/usr=) && cd $(@D:/usr=) && apt-get download -qq $(DEBS) && \
 		for package in *.deb; do dpkg -x $$package . && rm $$package || exit; done
 
-$(JS_TOOLS):
-	@NO_RECOMMENDS=1 .ci/packages npm=npm
-	npm install --prefix $(TOOLS)/js --ignore-scripts --no-audit --no-fund oxlint@1.99.0 typescript@5.9.3
+$(JS_TOOLS): .ci/package.json
+	@command -v npm >/dev/null || { echo 'Node.js is missing: install version 26 or newer, then try again' >&2; exit 1; }
+	install -D -m 644 $< $(TOOLS)/js/package.json
+	npm install --prefix $(TOOLS)/js --engine-strict --ignore-scripts --no-audit --no-fund
+	touch $@
 
 # Without micromamba, the tests that need them say that they are skipped.
 $(DOS_TEST_SERVERS):
@@ -491,7 +493,7 @@ $(DOS_TEST_NODES)/installed:
 		for package in *.deb; do dpkg -x $$package debian && rm $$package || exit; done && touch $@; }
 
 $(CARGO_FUZZ):
-	$(INSTALL_TOOL) cargo-fuzz --version 0.13.1
+	$(INSTALL_TOOL) cargo-fuzz --version 0.13.2
 
 $(PJDFSTEST):
 	@[ -e /usr/include/sys/acl.h ] || .ci/packages acl.h=libacl1-dev

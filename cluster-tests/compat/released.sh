@@ -13,7 +13,7 @@ git archive "$commit" | tar -x -C "$source"
 # The releases share the dependencies whose features differ from today's, but nothing of their own.
 target=$CARGO_TARGET_DIR-released
 [ -d "$target" ] || .ci/copy-deps "$target"
-rm -rf "$target"/debug/.fingerprint/dos-cluster-* "$target"/debug/build/dos-cluster-*
+rm -rf "$target"/debug/build/dos-cluster
 cd "$source"
 export CARGO_TARGET_DIR="$target" CARGO_INCREMENTAL=0
 # With today's profiles, so that the dependencies fit: the first release optimised all of them.

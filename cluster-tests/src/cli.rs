@@ -76,7 +76,7 @@ pub fn binary() -> &'static Path {
             return given.into();
         }
         let test = std::env::current_exe().unwrap();
-        let profile = test.ancestors().nth(2).unwrap(); // target/debug/deps/test
+        let profile = test.ancestors().nth(5).unwrap(); // target/debug/build/PACKAGE/HASH/out/test
         let binary = profile.join("dos-cluster");
         assert!(
             binary.is_file(),

@@ -27,7 +27,7 @@ pub struct Refusal {
     /// The sentence.
     pub message: String,
     /// Ours.
-    pub detail: Option<pb::ErrorDetail>,
+    pub detail: Option<Box<pb::ErrorDetail>>,
 }
 
 impl From<Status> for Refusal {
@@ -39,7 +39,7 @@ impl From<Status> for Refusal {
         Self {
             code: status.code(),
             message: status.message().to_owned(),
-            detail: raw.and_then(|raw| pb::ErrorDetail::decode(raw).ok()),
+            detail: raw.and_then(|raw| pb::ErrorDetail::decode(raw).ok().map(Box::new)),
         }
     }
 }

@@ -246,7 +246,7 @@ impl Run {
 
     /// Prints how it goes; never ends.
     async fn tell(&self) {
-        for second in 1_u64.. {
+        for second in 1..=u64::MAX {
             sleep(Duration::from_secs(1)).await;
             let line = format!("{second:>5} s  {}", self.recorder.progress());
             if std::io::stderr().is_terminal() {

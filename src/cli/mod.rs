@@ -193,7 +193,6 @@ impl Command {
 }
 
 /// Parses the command line, runs the command, and returns its exit code.
-#[must_use]
 pub fn main() -> ExitCode {
     let words: Vec<OsString> = std::env::args_os().collect();
     let cli = match help::parse(&words) {

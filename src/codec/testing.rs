@@ -11,7 +11,9 @@ pub(super) fn hex(digits: &str) -> Bytes {
         .map(|digit| digit.to_digit(16).expect("a hexadecimal digit"))
         .collect();
     digits
-        .chunks_exact(2)
+        .as_chunks::<2>()
+        .0
+        .iter()
         .map(|pair| u8::try_from(pair[0] * 16 + pair[1]).expect("two digits"))
         .collect()
 }

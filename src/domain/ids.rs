@@ -152,27 +152,33 @@ macro_rules! number {
 
 number!(
     /// A Raft group on a node. Group 0 is the only one yet; its number is in every key and every message between members.
-    GroupId, u32
+    GroupId,
+    u32
 );
 number!(
     /// A worker's number in the state: short, and never reused.
-    WorkerId, u64
+    WorkerId,
+    u64
 );
 number!(
     /// A job's number in the state: that of one of its workers, for those are never reused.
-    JobId, u64
+    JobId,
+    u64
 );
 number!(
     /// A journal's number in the state: short, and never reused.
-    JournalId, u64
+    JournalId,
+    u64
 );
 number!(
     /// A member's number, allocated by the cluster. Never reused, for a member that lost its log must not come back.
-    NodeId, u64
+    NodeId,
+    u64
 );
 number!(
     /// A cluster's id: drawn at random by `init`, checked on every connection between members.
-    ClusterId, u128
+    ClusterId,
+    u128
 );
 
 impl JobId {

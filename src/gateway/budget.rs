@@ -56,7 +56,7 @@ impl Share {
             return true;
         }
         let more = wanted - self.taken;
-        let paid = left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
+        let paid = left.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
             left.checked_sub(more)
         });
         if paid.is_ok() {

@@ -146,7 +146,7 @@ pub(super) fn status_of(metrics: &RaftMetrics<TypeConfig>, pings: &Pings) -> Gro
         snapshot_index: metrics.snapshot.map_or(0, |id| id.index),
         purged_index: metrics.purged.map_or(0, |id| id.index),
         quorum_acknowledged_ms: if voters == [metrics.id] {
-            Some(0).filter(|_| metrics.state == ServerState::Leader) // it is a majority by itself, and asks nobody
+            (metrics.state == ServerState::Leader).then_some(0) // it is a majority by itself, and asks nobody
         } else {
             metrics.last_quorum_acked.map(|at| millis(at.elapsed()))
         },

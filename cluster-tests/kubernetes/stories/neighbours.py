@@ -25,7 +25,8 @@ def quota() -> None:
 def preemption() -> None:
     say("a pod with a priority fits only in the place of a server")
     sh("kubectl create priorityclass urgent --value 1000000000")
-    spec = pod({}) | {"priorityClassName": "urgent"}
+    spec = pod({})
+    spec["priorityClassName"] = "urgent"
     cores = int(api.get("nodes/node1", None)["status"]["allocatable"]["cpu"])
     spec["containers"][0]["resources"] = {"requests": {"cpu": f"{1000 * cores - 400}m"}}
     start("urgent", spec)

@@ -241,8 +241,8 @@ async fn a_majority_that_moves_at_once_finds_together_through_the_one_that_staye
     load.advance(100_000).await;
     let (journal, seed, total) = stop_and_verify(&cluster, load).await;
     cluster.kill9_all();
-    for place in 0..2 {
-        cluster.nodes[place].addresses = dos_cluster_tests::node::Addresses::free();
+    for node in &mut cluster.nodes[..2] {
+        node.addresses = dos_cluster_tests::node::Addresses::free();
     }
     cluster.start_all();
     verify_and_finish(cluster, &journal, seed, total).await;

@@ -271,12 +271,9 @@ async fn a_worker_that_is_removed_no_longer_holds_the_line_back_and_can_return()
     cluster.kill9_all();
     cluster.start_all();
     cluster.ready().await;
-    for place in 0..3 {
+    for node in &cluster.nodes {
         let words = ["worker", "list", "job", "-o", "json"];
-        let listed = cli(cluster.nodes[place].address(), &words)
-            .await
-            .done()
-            .json();
+        let listed = cli(node.address(), &words).await.done().json();
         let workers = listed["workers"].as_array().unwrap();
         assert_eq!(workers.len(), 1, "{listed}");
         assert_eq!(workers[0]["worker"], "job/a", "{listed}");

@@ -118,7 +118,7 @@ impl Job {
         directory: &Path,
         options: ResumeOptions,
     ) -> Result<JobWorker, JobError> {
-        let excludes = Some(Excludes::new(&options.exclude)?).filter(|_| options.scan);
+        let excludes = options.scan.then_some(Excludes::new(&options.exclude)?);
         let worker = self.member(worker);
         if !self.workers.contains(&worker.worker) {
             return Err(self

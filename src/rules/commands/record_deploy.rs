@@ -137,7 +137,7 @@ impl Lease {
     pub(crate) fn unfinished_rollback(&self) -> Option<u64> {
         let last = self.deploys.as_ref()?.record.as_ref()?.entries.last()?;
         let is_unfinished = !last.is_finished && self.is_stopped();
-        Some(last.rollback.as_ref()?.to).filter(|_| is_unfinished)
+        is_unfinished.then_some(last.rollback.as_ref()?.to)
     }
 
     /// The holder's deploy, if it has noted one.

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use fuser::{FileAttr, FileType, Generation, INodeNo, ReplyEntry};
+use fuser::{FileAttr, FileType, Generation, INodeNo, Mode, ReplyEntry};
 use rustix::fs::{FileType as Kind, Timespec};
 
 use super::CACHED_FOR;
@@ -12,8 +12,17 @@ pub(super) fn number(inode: INodeNo) -> usize {
     usize::try_from(inode.0).unwrap_or(0)
 }
 
-pub(super) fn typed(kind: Kind, permissions: u32) -> u32 {
-    kind.as_raw_mode() | permissions & 0o7777
+pub(super) fn typed(kind: FileType, permissions: Mode) -> u32 {
+    let kind = match kind {
+        FileType::RegularFile => Kind::RegularFile,
+        FileType::Directory => Kind::Directory,
+        FileType::Symlink => Kind::Symlink,
+        FileType::NamedPipe => Kind::Fifo,
+        FileType::Socket => Kind::Socket,
+        FileType::CharDevice => Kind::CharacterDevice,
+        FileType::BlockDevice => Kind::BlockDevice,
+    };
+    kind.as_raw_mode() | u32::from(permissions.bits())
 }
 
 /// No generation is needed, because a number is reused only after the kernel has forgotten it.

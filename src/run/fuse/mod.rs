@@ -18,17 +18,18 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    time::{Duration, SystemTime},
+    time::Duration,
 };
 
 use fuser::{
-    BsdFileFlags, Errno, FileHandle, Filesystem, FopenFlags, Generation, INodeNo, InitFlags,
-    KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
-    ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite,
-    ReplyXattr, Request, TimeOrNow, WriteFlags,
+    Errno, FallocateFlags, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo,
+    InitFlags, KernelConfig, LockOwner, Mode, OpenFlags, Owner, RenameFlags, ReplyAttr,
+    ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyLseek, ReplyOpen,
+    ReplyStatfs, ReplyWrite, ReplyXattr, Request, SecurityContext, SetAttr, TimeOrNow, Whence,
+    WriteFlags, XattrFlags,
 };
 use glob::{MatchOptions, Pattern};
-use rustix::fs::{FallocateFlags, FileType as Kind, OFlags, XattrFlags};
+use rustix::fs::OFlags;
 
 use super::{
     links,
@@ -43,7 +44,7 @@ use crate::{
     env::sync::Mutex,
     planted::{self, Bug},
 };
-use convert::{attributes, entry, file_type, number, timespec, typed};
+use convert::{attributes, entry, file_type, number, timespec};
 use modes::NewFile;
 use reads::Read;
 pub(super) use reads::Reads;
@@ -56,7 +57,6 @@ const WRITE_BYTES_MAX: u32 = 512 << 10;
 const SYNCED: u64 = 1;
 /// Another one: it is open for reading and writing, so the file may be mapped and changed in memory.
 const MAPPABLE: u64 = 2;
-const SEEK_DATA: i32 = 3;
 
 #[derive(Debug)]
 pub(super) struct Requests {
@@ -129,7 +129,7 @@ impl Requests {
     }
 
     /// Opens a file. One whose name is not known any more counts as matching `--sync-writes`.
-    fn handle(&self, volume: &mut Volume, number: usize, flags: i32) -> FileHandle {
+    fn handle(&self, volume: &mut Volume, number: usize, flags: OpenFlags) -> FileHandle {
         let options = MatchOptions {
             require_literal_separator: true,
             ..MatchOptions::new()
@@ -147,7 +147,7 @@ impl Requests {
         } else {
             0
         };
-        if OFlags::from_bits_retain(flags.cast_unsigned()) & OFlags::RWMODE == OFlags::RDWR {
+        if OFlags::from_bits_retain(flags.0.cast_unsigned()) & OFlags::RWMODE == OFlags::RDWR {
             handle |= MAPPABLE;
         }
         volume.open(number, handle & MAPPABLE != 0);
@@ -216,6 +216,8 @@ impl Filesystem for Requests {
             | InitFlags::FUSE_HANDLE_KILLPRIV_V2;
         let added = config.add_capabilities(wanted & config.capabilities());
         added.map_err(|_| io::ErrorKind::Unsupported)?;
+        // With this, the parts of one large direct write could arrive out of order.
+        config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO);
         config
             .set_max_background(reads::CONCURRENT_MAX)
             .map_err(|_| io::ErrorKind::InvalidInput)?;
@@ -262,26 +264,27 @@ impl Filesystem for Requests {
         &self,
         request: &Request,
         inode: INodeNo,
-        mode: Option<u32>,
-        user: Option<u32>,
-        group: Option<u32>,
-        size: Option<u64>,
-        accessed: Option<TimeOrNow>,
-        modified: Option<TimeOrNow>,
-        _: Option<SystemTime>,
+        changes: SetAttr,
         _: Option<FileHandle>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<BsdFileFlags>,
         drops_set_ids: bool,
         reply: ReplyAttr,
     ) {
         let number = number(inode);
+        let SetAttr {
+            mode,
+            uid: user,
+            gid: group,
+            size,
+            atime: accessed,
+            mtime: modified,
+            ..
+        } = changes;
         // `chown(-1, -1)` names no change, and the kernel has not checked who calls it. The same
         // request comes before a write or an `fallocate`, which drop the set-id bits themselves.
-        let is_empty =
-            mode.or(user).or(group).is_none() && size.is_none() && accessed.or(modified).is_none();
+        let is_empty = mode.is_none()
+            && user.or(group).is_none()
+            && size.is_none()
+            && accessed.or(modified).is_none();
         let set = |volume: &mut Volume| {
             if drops_set_ids {
                 modes::drop_set_ids(volume, request, number)?;
@@ -297,7 +300,9 @@ impl Filesystem for Requests {
                 TimeOrNow::SpecificTime(time) => timespec(time),
             };
             let new = Inode {
-                mode: mode.map_or(old.mode, |mode| typed(old.kind(), mode)),
+                mode: mode.map_or(old.mode, |mode| {
+                    old.kind().as_raw_mode() | u32::from(mode.bits())
+                }),
                 user: user.unwrap_or(old.user),
                 group: group.unwrap_or(old.group),
                 accessed: accessed.map_or(old.accessed, time),
@@ -332,15 +337,17 @@ impl Filesystem for Requests {
         request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        kind: FileType,
+        mode: Mode,
+        umask: Mode,
         device: u32,
         owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let new = NewFile {
             device,
-            ..NewFile::new(mode, umask, owner)
+            ..NewFile::new(kind, mode, umask, owner)
         };
         let make = |volume: &mut Volume| new.create(volume, number(parent), name);
         change!(self, request, parent, reply, make, stat => entry(reply, &stat));
@@ -351,13 +358,15 @@ impl Filesystem for Requests {
         request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        mode: Mode,
+        umask: Mode,
         owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        let mode = typed(Kind::Directory, mode);
-        self.mknod(request, parent, name, mode, umask, 0, owner, reply);
+        let new = NewFile::new(FileType::Directory, mode, umask, owner);
+        let make = |volume: &mut Volume| new.create(volume, number(parent), name);
+        change!(self, request, parent, reply, make, stat => entry(reply, &stat));
     }
 
     fn symlink(
@@ -367,6 +376,7 @@ impl Filesystem for Requests {
         name: &OsStr,
         target: &Path,
         owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         if let Some(outside) = self.outside_directory(parent, target) {
@@ -377,9 +387,10 @@ impl Filesystem for Requests {
             );
             return reply.error(Errno::EPERM);
         }
+        let mode = Mode::S_IRWXU | Mode::S_IRWXG | Mode::S_IRWXO;
         let new = NewFile {
             target: target.as_os_str().as_bytes(),
-            ..NewFile::new(typed(Kind::Symlink, 0o777), 0, owner)
+            ..NewFile::new(FileType::Symlink, mode, Mode::empty(), owner)
         };
         let make = |volume: &mut Volume| new.create(volume, number(parent), name);
         change!(self, request, parent, reply, make, stat => entry(reply, &stat));
@@ -390,16 +401,18 @@ impl Filesystem for Requests {
         request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
-        flags: i32,
+        mode: Mode,
+        umask: Mode,
+        flags: OpenFlags,
         _: bool,
         owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         self.usage.note_open(request.pid(), true);
+        let new = NewFile::new(FileType::RegularFile, mode, umask, owner);
         let make = |volume: &mut Volume| {
-            let stat = NewFile::new(mode, umask, owner).create(volume, number(parent), name)?;
+            let stat = new.create(volume, number(parent), name)?;
             Ok((attributes(&stat), self.handle(volume, stat.number, flags)))
         };
         let flags = FopenFlags::FOPEN_KEEP_CACHE;
@@ -497,7 +510,7 @@ impl Filesystem for Requests {
         self.usage.note_open(request.pid(), writes);
         let opened = self
             .live
-            .with(|volume| Ok(self.handle(volume, number(inode), flags.0)));
+            .with(|volume| Ok(self.handle(volume, number(inode), flags)));
         answer!(reply, opened, handle => reply.opened(handle, FopenFlags::FOPEN_KEEP_CACHE));
     }
 
@@ -711,12 +724,12 @@ impl Filesystem for Requests {
         inode: INodeNo,
         name: &OsStr,
         value: &[u8],
-        flags: i32,
+        flags: XattrFlags,
         _: u32,
+        _: bool,
         reply: ReplyEmpty,
     ) {
         check_name!(reply, name);
-        let flags = XattrFlags::from_bits_retain(flags.cast_unsigned());
         let set = |volume: &mut Volume| {
             xattrs::set(
                 volume,
@@ -743,35 +756,34 @@ impl Filesystem for Requests {
         _: FileHandle,
         offset: u64,
         bytes: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
-        if mode.cast_unsigned() & !FallocateFlags::KEEP_SIZE.bits() != 0 {
+        if !FallocateFlags::FALLOC_FL_KEEP_SIZE.contains(mode) {
             return reply.error(Errno::EOPNOTSUPP);
         }
         let allocate = |volume: &mut Volume| {
             if modes::drop_set_ids_of_user(volume, request, number(inode))? {
                 self.forget_attributes(inode);
             }
-            volume.allocate(number(inode), offset, bytes, mode != 0)
+            volume.allocate(number(inode), offset, bytes, !mode.is_empty())
         };
         change!(self, request, inode, reply, allocate, () => reply.ok());
     }
 
-    /// The kernel asks only for data and holes.
     fn lseek(
         &self,
         _: &Request,
         inode: INodeNo,
         _: FileHandle,
-        offset: i64,
-        whence: i32,
+        offset: u64,
+        whence: Whence,
         reply: ReplyLseek,
     ) {
         let found = self
             .live
-            .with(|volume| volume.seek(number(inode), offset.cast_unsigned(), whence == SEEK_DATA));
-        answer!(reply, found, at => reply.offset(at.cast_signed()));
+            .with(|volume| volume.seek(number(inode), offset, whence == Whence::Data));
+        answer!(reply, found, at => reply.offset(at));
     }
 }
 

@@ -2,9 +2,10 @@
 
 use std::{ffi::OsStr, io};
 
-use fuser::{Owner, Request};
+use fuser::{Mode, Owner, Request};
 use rustix::{fs::FileType, thread::CapabilitySet};
 
+use super::convert::typed;
 use crate::{
     client::volume::format::{Inode, Xattrs},
     run::{
@@ -29,10 +30,10 @@ pub(super) struct NewFile<'a> {
 }
 
 impl NewFile<'_> {
-    pub(super) fn new(mode: u32, umask: u32, owner: Owner) -> Self {
+    pub(super) fn new(kind: fuser::FileType, mode: Mode, umask: Mode, owner: Owner) -> Self {
         Self {
-            mode,
-            umask,
+            mode: typed(kind, mode),
+            umask: umask.bits().into(),
             owner,
             device: 0,
             target: &[],
@@ -104,7 +105,7 @@ pub(super) fn drop_foreign_set_group(inode: &mut Inode, request: &Request) {
     if inode.mode & SET_GROUP_ID == 0 || request.gid() == Some(inode.group) {
         return;
     }
-    // fuser does not pass the kernel's verdict on, and `/proc` hides some callers. A directory then
+    // Most requests do not carry the kernel's verdict, and `/proc` hides some callers. A directory then
     // keeps the bit, which grants nothing that it did not grant before.
     let is_member =
         Status::of_caller(request.pid()).map_or(inode.is_dir(), |it| it.is_in_group(inode.group));

@@ -2,8 +2,8 @@
 
 use std::io;
 
-use fuser::{ReplyXattr, Request};
-use rustix::{fs::XattrFlags, io::Errno};
+use fuser::{ReplyXattr, Request, XattrFlags};
+use rustix::io::Errno;
 
 use super::modes;
 use crate::{
@@ -44,8 +44,8 @@ pub(super) fn set(
             modes::drop_foreign_set_group(inode, request);
         }
         match exists {
-            true if flags.contains(XattrFlags::CREATE) => Err(Errno::EXIST.into()),
-            false if flags.contains(XattrFlags::REPLACE) => Err(Errno::NODATA.into()),
+            true if flags.contains(XattrFlags::XATTR_CREATE) => Err(Errno::EXIST.into()),
+            false if flags.contains(XattrFlags::XATTR_REPLACE) => Err(Errno::NODATA.into()),
             _ => Ok(()),
         }
     })

@@ -36,9 +36,11 @@ impl Application {
     fn leads_out(&self, entry: &Entry, mount: &Path) -> Option<String> {
         let path = Path::new(&entry.path);
         let target = match &entry.kind {
-            Kind::Link(target) => Some(target.into()).filter(|_| {
-                !Path::new(target).starts_with(mount) && escapes(&path.with_file_name(target))
-            }),
+            Kind::Link(target) => {
+                let is_outside =
+                    !Path::new(target).starts_with(mount) && escapes(&path.with_file_name(target));
+                is_outside.then(|| target.into())
+            }
             Kind::File {
                 is_executable: true,
                 ..

@@ -99,7 +99,7 @@ pub(super) fn decide(facts: &Facts) -> Verdict {
     let is_current = went_back || lineage == Lineage::Same && cluster.epoch <= epoch;
     let is_longer = position.end > cluster.end;
     let is_covered_by = |state: Option<CopyPosition>| state.is_some_and(|it| it.covers(position));
-    let backup = Some(cluster).filter(|_| lineage == Lineage::Restored && bytes != Bytes::Differ);
+    let backup = (lineage == Lineage::Restored && bytes != Bytes::Differ).then_some(cluster);
     match lineage {
         // A full upload was allowed or begun.
         _ if is_sound && facts.begins_anew => Verdict::Send,

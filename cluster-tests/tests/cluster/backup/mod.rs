@@ -70,8 +70,8 @@ async fn a_backup_under_load_brings_back_all_that_was_acknowledged_before_it_whe
     let _ = backup(&cluster, &["create", at])
         .await
         .exits_with(4, &["not empty"]);
-    for place in 0..3 {
-        let left = std::fs::read_dir(cluster.nodes[place].data_dir.join("snapshots")).unwrap();
+    for node in &cluster.nodes {
+        let left = std::fs::read_dir(node.data_dir.join("snapshots")).unwrap();
         let mut left = left.map(|entry| entry.unwrap().file_name());
         assert!(left.all(|name| !name.to_str().unwrap().starts_with("backup-")));
     }
@@ -170,9 +170,9 @@ async fn a_backup_that_is_restored_on_one_machine_does_not_end_the_cluster_that_
     cluster.answers(2).await;
 
     phase("the others start again, and hear from it");
-    for place in 0..2 {
-        cluster.nodes[place].kill9();
-        cluster.nodes[place].start();
+    for node in &mut cluster.nodes[..2] {
+        node.kill9();
+        node.start();
     }
     let mut append = cli::command();
     append.args(["--endpoints", cluster.nodes[0].address()]);

@@ -23,7 +23,7 @@ async fn token_service(status: fn(usize) -> u16) -> (String, Arc<Mutex<Vec<Strin
     );
     let seen = requests.clone();
     tokio::spawn(async move {
-        for nth in 0.. {
+        for nth in 0..=usize::MAX {
             let (mut client, mut head) = (
                 BufReader::new(listener.accept().await.unwrap().0),
                 String::new(),

@@ -60,8 +60,8 @@ async fn clients_refuse_two_clusters_then_follow_the_new_one_and_never_go_back()
 
     phase("both answer");
     cluster.nodes[0].start();
-    for place in 0..2 {
-        let _ = append(cluster.nodes[place].address(), "30s").await.done();
+    for node in &cluster.nodes[..2] {
+        let _ = append(node.address(), "30s").await.done();
     }
     let _ = append(&cluster.endpoints(), "30s")
         .await

@@ -157,8 +157,8 @@ impl TableChecksums {
     }
 
     fn is_set(&self, inode: usize) -> bool {
-        let head = self.tables[1].bytes.chunks_exact(MODE.end).nth(inode);
-        head.is_some_and(|it| {
+        let (heads, _) = self.tables[1].bytes.as_chunks::<{ MODE.end }>();
+        heads.get(inode).is_some_and(|it| {
             it[..MODE.start] != [0; MODE.start] && it[MODE] == Inode::SET_MODE.to_be_bytes()
         })
     }

@@ -24,7 +24,7 @@ const COPIES_EVERY: u64 = 5;
 impl Node {
     pub(super) async fn tend(&self) -> Infallible {
         let mut last_error = String::new();
-        for round in 0.. {
+        for round in 0..=u64::MAX {
             for worker in self.known() {
                 if let Err(error) = self.follow_size(&worker) {
                     tracing::warn!(%worker, "cannot change the size: {error:#}");
