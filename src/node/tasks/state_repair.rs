@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use crate::{
     domain::NodeId,
-    env::task,
+    env::{task, time},
     node::{
         context::{ActiveNode, NodeContext, Phase},
         links::Others,
@@ -15,6 +15,8 @@ use crate::{
 };
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// How long a failed node waits for a refill that is just being ordered.
+const ORDERED_WITHIN: Duration = Duration::from_secs(30);
 
 /// Watches for such corruption as long as `active` runs.
 pub(super) fn start(context: Arc<NodeContext>, active: Arc<ActiveNode>) {
@@ -61,6 +63,10 @@ pub(super) fn start(context: Arc<NodeContext>, active: Arc<ActiveNode>) {
 /// does. The server then restarts itself instead of exiting.
 pub(in crate::node) async fn after_failure(context: &NodeContext) {
     let Ok(active) = context.active() else {
+        // The watch may have found the corruption first. The process must outlive its order.
+        let mut phase = context.watch_phase();
+        let ordered = phase.wait_for(|it| !matches!(it, Phase::Stopping));
+        time::timeout(ORDERED_WITHIN, ordered).await.ok();
         return;
     };
     let corruption = active.router.group().view().store().corruption();
