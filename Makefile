@@ -508,6 +508,7 @@ $(CARGO_DEB):
 $(CARGO_DENY):
 	FROM_CONDA=cargo-deny=0.19.0 $(INSTALL_TOOL) cargo-deny --version 0.19.0
 
+$(RELEASED)-$(LAST_RELEASE)/dos-cluster: export TODAYS_LIBRARIES = 1
 $(RELEASED_PROGRAMS): | build
 	cluster-tests/compat/released.sh $(@D:$(RELEASED)-%=%) $@
 

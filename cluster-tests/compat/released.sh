@@ -20,5 +20,10 @@ export CARGO_TARGET_DIR="$target" CARGO_INCREMENTAL=0
 profiles() { awk -v wanted="$1" '/^\[/ { is = /^\[profile/ } is == wanted' "$2"; }
 { profiles 0 Cargo.toml && profiles 1 "$here/Cargo.toml"; } >manifest
 mv manifest Cargo.toml
+# With TODAYS_LIBRARIES set, the release takes those versions that its manifest allows, because they are compiled already.
+if [ -n "${TODAYS_LIBRARIES:-}" ]; then
+	cp "$here/Cargo.lock" .
+	cargo update --quiet --workspace
+fi
 cargo build --locked $TEST_FEATURES
 install -D "$target/debug/dos-cluster" "$file"
