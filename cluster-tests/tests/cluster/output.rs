@@ -57,7 +57,9 @@ async fn a_reader_gets_confirmed_bytes_through_rollbacks_and_learns_of_a_rewind(
 
     phase("a rewind");
     sh(&cluster, "$dos job rewind job --at good --yes").await;
-    follower.talked(&["went back to offset 4"]).await;
+    let (code, said) = follower.ended().await;
+    assert_eq!(code, Some(4), "{said}");
+    assert!(said.contains("went back to offset 4"), "{said}");
     sh(&cluster, "emit carol,; commit 2:2").await;
     for from in [&stored, "8"] {
         refused(

@@ -2,14 +2,18 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use fuser::{FileAttr, FileType, Generation, INodeNo, Mode, ReplyEntry};
-use rustix::fs::{FileType as Kind, Timespec};
+use fuser::{FileAttr, FileType, Generation, INodeNo, Mode, OpenFlags, ReplyEntry};
+use rustix::fs::{FileType as Kind, OFlags, Timespec};
 
 use super::CACHED_FOR;
 use crate::{client::volume::format::Inode, run::volume::Stat};
 
 pub(super) fn number(inode: INodeNo) -> usize {
     usize::try_from(inode.0).unwrap_or(0)
+}
+
+pub(super) fn open_flags(flags: OpenFlags) -> OFlags {
+    OFlags::from_bits_retain(flags.0.cast_unsigned())
 }
 
 pub(super) fn typed(kind: FileType, permissions: Mode) -> u32 {

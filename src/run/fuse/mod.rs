@@ -44,7 +44,7 @@ use crate::{
     env::sync::Mutex,
     planted::{self, Bug},
 };
-use convert::{attributes, entry, file_type, number, timespec};
+use convert::{attributes, entry, file_type, number, open_flags, timespec};
 use modes::NewFile;
 use reads::Read;
 pub(super) use reads::Reads;
@@ -147,7 +147,7 @@ impl Requests {
         } else {
             0
         };
-        if OFlags::from_bits_retain(flags.0.cast_unsigned()) & OFlags::RWMODE == OFlags::RDWR {
+        if open_flags(flags) & OFlags::RWMODE == OFlags::RDWR {
             handle |= MAPPABLE;
         }
         volume.open(number, handle & MAPPABLE != 0);
@@ -194,10 +194,6 @@ impl Requests {
             }
         }
     }
-}
-
-fn is_direct(opened: OpenFlags) -> bool {
-    OFlags::from_bits_retain(opened.0.cast_unsigned()).contains(OFlags::DIRECT)
 }
 
 /// Whether a change that can be taken back has stayed.
@@ -506,7 +502,7 @@ impl Filesystem for Requests {
     }
 
     fn open(&self, request: &Request, inode: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
-        let writes = flags.0.cast_unsigned() & OFlags::RWMODE.bits() != 0;
+        let writes = open_flags(flags).intersects(OFlags::RWMODE);
         self.usage.note_open(request.pid(), writes);
         let opened = self
             .live
@@ -548,7 +544,7 @@ impl Filesystem for Requests {
             inode: number(inode),
             offset,
             bytes: size as usize,
-            is_direct: is_direct(opened),
+            is_direct: open_flags(opened).contains(OFlags::DIRECT),
         };
         self.reads.serve(&self.live, read, reply);
     }
