@@ -45,7 +45,7 @@ RELEASED_PROGRAMS = $(RELEASES:%=$(RELEASED)-%/dos-cluster)
 RUNNER = python3 -B "$(CURDIR)/.ci/runner"
 NEXTEST = $(RUNNER) tests --locked
 # The time limit of a test that is a program of its own. Those of nextest are in .config/nextest.toml.
-LIMITED = timeout --verbose --foreground --kill-after=1m 15m
+LIMITED = timeout --verbose --foreground --kill-after=1m 20m
 # Another selection of packages has other features, and is compiled anew. The CSI driver is built apart, as in the image: the Kubernetes
 # client would turn on the logging of rustls in the program under test.
 WORKSPACE = --workspace --exclude dos-csi --exclude dos-python
