@@ -7,7 +7,7 @@ use dos_cluster_tests::{
 
 use super::{
     archive::{caught_up, restore_cluster, start},
-    site::{Host, is_possible, noise},
+    site::{Host, is_possible, next_second, noise},
     sizes::{SMALL_PIECES, SUM, change, uploads},
 };
 
@@ -53,6 +53,8 @@ async fn the_archive_gets_what_has_changed(uploads_mib: u64) {
     }
 
     phase("only the last base keeps those objects");
+    // The retention ends at the newest upload, which is dated in whole seconds.
+    next_second().await;
     host.sh("for it in $($BIN worker bookmark shop/db --list -o json | jq -r '.bookmarks[].name'); do $BIN worker bookmark shop/db $it --rm --yes; done").await;
     caught_up(&cluster).await;
     assert_eq!(
