@@ -264,6 +264,9 @@ class ExactlyOnce(unittest.TestCase):
         """The archive lacks the last second, which may include a rewind."""
         if self.dice.random() < 0.5:
             self.rewind()
+        self.restore_the_cluster()
+
+    def restore_the_cluster(self) -> None:
         self.kill("server", "w1", "w2")
         for name in ("n1", "w1", "w2"):
             shutil.rmtree(self.top / name)
@@ -271,6 +274,22 @@ class ExactlyOnce(unittest.TestCase):
         self.start("server")
         self.servers.dos("job list --timeout 60s")
         self.start("w1", "w2")
+
+    def test_a_read_that_is_under_way_goes_on_in_the_restored_cluster(self) -> None:
+        """That cluster has the same count of truncations, and fewer bytes."""
+        self.start("w1", "w2", "consumer")
+        self.aim_at(1)
+        self.reach(1)
+        wait_until(
+            "the archive has a checkpoint",
+            lambda: "checkpoint" in self.servers.dos("backup list archive"),
+        )
+        for goal in range(20, 140, 20):
+            self.aim_at(goal)
+            self.reach(goal - 12)
+            self.restore_the_cluster()
+            self.reach(goal)
+            self.expect_the_output_in_the_table()
 
     def test_the_table_equals_the_output_whatever_happens(self) -> None:
         faults = [

@@ -14,7 +14,7 @@ use crate::{
     env::{sync::Mutex, time},
     pb,
 };
-use seen::{Precondition, Seen};
+use seen::{Precondition, RunId, Seen};
 
 /// Most journals whose last reads are remembered.
 const JOURNALS_MAX: usize = 32;
@@ -175,9 +175,10 @@ impl Consumer {
                 read => return read,
             };
 
-            // A truncation between the steps makes them fail, and so do freed bytes.
+            // The steps fail if a truncation or a restore of the cluster comes between them, or
+            // if bytes are freed.
             let before = std::mem::replace(&mut stat, self.stat(journal).await?);
-            if before.is_uncut(&stat) && before.first == stat.first {
+            if RunId::of(&before) == RunId::of(&stat) && before.first == stat.first {
                 return Err(error);
             }
         }
@@ -296,7 +297,7 @@ impl Consumer {
             .read(journal, from, Some(to), Floor::Linearizable)
             .await?;
         let now = reader.header().and_then(|it| it.stat.as_ref());
-        if !now.is_some_and(|now| stat.is_uncut(now)) {
+        if now.map(RunId::of) != Some(RunId::of(stat)) {
             return Err(cut(journal));
         }
         while let Some((_, more)) = reader.next().await? {

@@ -18,11 +18,30 @@ const ENDS_MAX: usize = 64;
 /// Most runs before the current one that are remembered.
 const EARLIER_RUNS_MAX: usize = 3;
 
+/// Stays the same as long as a journal only grows.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct RunId {
+    journal: u64,
+    truncations: u64,
+    /// A restored cluster may have the other two numbers with other bytes, but records a cut.
+    last_confirmed_cut: Option<u64>,
+}
+
+impl RunId {
+    pub(super) fn of(stat: &pb::JournalStat) -> Self {
+        let cuts = stat.confirmed.as_ref().and_then(|it| it.cuts.as_ref());
+        Self {
+            journal: stat.id,
+            truncations: stat.end_cuts(),
+            last_confirmed_cut: cuts.and_then(|it| Some(it.cuts.last()?.id)),
+        }
+    }
+}
+
 /// The reads between two truncations.
 #[derive(Debug, Default)]
 struct Run {
-    /// The journal's id, and the number of its truncations.
-    id: (u64, u64),
+    id: RunId,
     /// The last bytes that were read, and where they end.
     kept: VecDeque<u8>,
     to: u64,
@@ -96,7 +115,7 @@ impl Seen {
     }
 
     pub(super) fn precondition(&mut self, journal: &pb::JournalStat, at: Offset) -> Precondition {
-        let id = (journal.id, journal.end_cuts());
+        let id = RunId::of(journal);
         if self.current.id != id {
             let ended = std::mem::replace(
                 &mut self.current,
@@ -156,7 +175,7 @@ impl Seen {
         bytes: &[u8],
         may_go: bool,
     ) {
-        if self.current.id == (journal.id, journal.end_cuts()) && !bytes.is_empty() {
+        if self.current.id == RunId::of(journal) && !bytes.is_empty() {
             self.current.note(from.0, bytes);
             self.current.has_unconfirmed |= may_go;
         }
