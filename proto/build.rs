@@ -39,6 +39,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .type_attribute(".dos.v1.BaseChoice", "#[derive(Eq)]")
         .enum_attribute(".dos.v1.TendPieces.step", "#[derive(Eq)]")
         .type_attribute(".dos.v1.Timeline", "#[derive(Eq)]")
+        .type_attribute(".dos.v1.DiskParts", "#[derive(serde::Serialize)]")
         .type_attribute(".dos.v1.ArchiveUploadStat", "#[derive(serde::Serialize)]")
         .field_attribute(".dos.v1.ArchiveUploadStat.newest_object", "#[serde(skip)]")
         .field_attribute(

@@ -179,6 +179,54 @@ tests:
               runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-program-under-run-keeps-failing
   - interval: 1m
     input_series:
+      - { series: 'dos_job_blocked_programs{job="dos-cluster", instance="n1", job_name="shop"}', values: 0x60 1x120 }
+    alert_rule_test:
+      - { alertname: DosProgramBlocked, eval_time: 60m, exp_alerts: [] }
+      - alertname: DosProgramBlocked
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: { job: dos-cluster, severity: critical, job_name: shop }
+            exp_annotations:
+              summary: "A program of shop answers no client, because the cluster has no room for its writes"
+              runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-program-under-run-answers-no-client
+  - interval: 1m
+    input_series:
+      - { series: 'dos_job_programs_near_max_size{job="dos-cluster", instance="n1", job_name="shop"}', values: 0x60 1x120 }
+    alert_rule_test:
+      - { alertname: DosProgramNearMaxSize, eval_time: 60m, exp_alerts: [] }
+      - alertname: DosProgramNearMaxSize
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: { job: dos-cluster, severity: warning, job_name: shop }
+            exp_annotations:
+              summary: "A program of shop is near its --max-size, or its writes fail there"
+              runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-program-is-running-out-of-space
+  - interval: 1m
+    input_series:
+      - { series: 'dos_job_differing_max_sizes{job="dos-cluster", instance="n1", job_name="shop"}', values: 0x60 1x120 }
+    alert_rule_test:
+      - { alertname: DosMaxSizeDiffers, eval_time: 60m, exp_alerts: [] }
+      - alertname: DosMaxSizeDiffers
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: { job: dos-cluster, severity: warning, job_name: shop }
+            exp_annotations:
+              summary: "The hosts of a program of shop have different values of --max-size"
+              runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-program-is-running-out-of-space
+  - interval: 1m
+    input_series:
+      - { series: 'dos_job_workers_down{job="dos-cluster", instance="n1", job_name="shop"}', values: 0x60 1x120 }
+    alert_rule_test:
+      - { alertname: DosWorkersDown, eval_time: 60m, exp_alerts: [] }
+      - alertname: DosWorkersDown
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: { job: dos-cluster, severity: warning, job_name: shop }
+            exp_annotations:
+              summary: "All workers of shop are gone"
+              runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#all-workers-of-a-job-are-gone
+  - interval: 1m
+    input_series:
       - { series: 'dos_job_lost_standbys{job="dos-cluster", instance="n1", job_name="shop"}', values: 0x60 1x120 }
     alert_rule_test:
       - { alertname: DosStandbyLost, eval_time: 65m, exp_alerts: [] }

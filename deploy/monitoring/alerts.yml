@@ -136,6 +136,32 @@ groups:
         annotations:
           summary: "A program of {{ $labels.job_name }} exits or fails its check again and again"
           runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-program-under-run-keeps-failing
+      - alert: DosProgramBlocked
+        expr: min by (job, job_name) (dos_job_blocked_programs) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "A program of {{ $labels.job_name }} answers no client, because the cluster has no room for its writes"
+          runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-program-under-run-answers-no-client
+      - alert: DosProgramNearMaxSize
+        expr: min by (job, job_name) (dos_job_programs_near_max_size) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "A program of {{ $labels.job_name }} is near its --max-size, or its writes fail there"
+          runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-program-is-running-out-of-space
+      - alert: DosMaxSizeDiffers
+        expr: min by (job, job_name) (dos_job_differing_max_sizes) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The hosts of a program of {{ $labels.job_name }} have different values of --max-size"
+          runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-program-is-running-out-of-space
+      - alert: DosWorkersDown
+        expr: min by (job, job_name) (dos_job_workers_down) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "All workers of {{ $labels.job_name }} are gone"
+          runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#all-workers-of-a-job-are-gone
       - alert: DosStandbyLost
         expr: min by (job, job_name) (dos_job_lost_standbys) > 0
         for: 5m

@@ -75,7 +75,7 @@ async fn main() -> Result<()> {
         let error = match count(&job, &worker, own, &words).await {
             Ok(counts) => {
                 println!("{}", serde_json::to_string(&counts)?);
-                return Ok(());
+                return Ok(worker.finish().await?);
             }
             Err(error) => match error.downcast::<ClientError>() {
                 Ok(of_stream) => worker.explain(of_stream).await,

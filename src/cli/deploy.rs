@@ -215,7 +215,7 @@ fn show(context: &Context, deployed: &Deployed) -> Result<(), Failure> {
         let mut lines = vec![
             ("deployed", it.worker.clone()),
             ("state", it.state.into()),
-            ("holder", or_dash(it.holder.as_ref())),
+            ("primary", or_dash(it.holder.as_ref())),
             ("standbys", or_dash(listed(&it.standbys))),
             (
                 "its output",

@@ -27,7 +27,8 @@ const GROUPS: [(&str, &[&str]); 4] = [
     (
         "Operate",
         &[
-            "serve", "join", "status", "member", "leader", "certs", "backup", "recover", "bench",
+            "serve", "join", "status", "events", "member", "leader", "certs", "backup", "recover",
+            "bench",
         ],
     ),
     ("Reference", &["completions", "man-pages"]),

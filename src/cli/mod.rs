@@ -17,6 +17,7 @@ mod consent;
 mod deploy;
 
 mod endpoint;
+mod events;
 mod export;
 
 mod gateway;
@@ -149,6 +150,7 @@ enum Command {
     Deploy(Box<deploy::Deploy>),
     SshHelper(ssh::SshHelper),
     Status(status::Status),
+    Events(events::Events),
     Member(member::Member),
     Leader(leader::Leader),
     Certs(certs::Certs),
@@ -295,6 +297,7 @@ async fn run_online(context: &Context, command: Command) -> Result<Exit, Failure
         Command::Deploy(command) => command.run(context).boxed_local().await,
         Command::SshHelper(command) => command.run(context).boxed_local().await,
         Command::Status(command) => command.run(context).boxed_local().await,
+        Command::Events(command) => command.run(context).boxed_local().await,
         Command::Member(command) => command.run(context).boxed_local().await,
         Command::Leader(command) => command.run(context).boxed_local().await,
         Command::Certs(command) => command.run(context).boxed_local().await,

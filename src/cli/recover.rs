@@ -233,7 +233,7 @@ fn text(plan: &Plan) -> String {
         ("written", moment(survivor.written_at_unix_ms)),
         ("workers", plan.workers.to_string()),
         ("journals", plan.journals.to_string()),
-        ("bytes", ByteSize(plan.bytes).to_string()),
+        ("size", ByteSize(plan.bytes).to_string()),
         ("checkpoints", plan.checkpoints.to_string()),
     ]);
     let compared = match plan.compared.as_slice() {

@@ -35,6 +35,13 @@ fn when(text: &str) -> Result<When, String> {
     parse(text, now.unwrap_or_default(), local)
 }
 
+/// Parses a time, or a length of time before now.
+pub(super) fn since(text: &str) -> Result<When, String> {
+    humantime::parse_duration(text)
+        .map(When::Ago)
+        .or_else(|_| when(text))
+}
+
 fn parse(
     text: &str,
     now: Timestamp,

@@ -200,8 +200,8 @@ pub enum ClientError {
     },
     /// A restore does not fit on its disk.
     #[error(
-        "cannot use {}: there is room for {free} bytes on its disk, but the restore needs at least {needed}; \
-         make room, or choose a directory on a larger disk", .path.display()
+        "cannot use {}: there is room for {} on its disk, but the restore needs at least {}; \
+         make room, or choose a directory on a larger disk", .path.display(), crate::domain::ByteSize(*.free), crate::domain::ByteSize(*.needed)
     )]
     NoRoom {
         /// The directory.

@@ -9,8 +9,8 @@ use crate::{
     codec::wire::{checkpoint_id_from_pb, checkpoint_id_to_pb},
     domain::wire::Field,
     domain::{
-        CheckpointId, ClusterVersion, JobName, Rejected, RestorePoint, TakenOver, WorkerName,
-        WorkerRef,
+        CheckpointId, ClusterVersion, Epoch, JobName, Rejected, RestorePoint, TakenOver,
+        WorkerName, WorkerRef,
     },
     env::rng,
     pb::{self, change_job::Step, jobs_client::JobsClient},
@@ -231,6 +231,29 @@ impl Client {
         let request = change(job, 0, Step::ResumesItself(true));
         let what = format!("resume job {job}");
         self.change_job(&what, request).await.map(drop)
+    }
+
+    /// Records that a worker has ended on purpose, unless it has another epoch by now.
+    pub(super) async fn note_finished(
+        &self,
+        worker: &WorkerRef,
+        epoch: Epoch,
+    ) -> Result<(), ClientError> {
+        let finished = pb::FinishedWorker {
+            name: worker.worker.to_string(),
+            epoch: epoch.0,
+        };
+        let request = change(&worker.job, 0, Step::Finished(finished));
+        let what = format!("record the end of worker {worker}");
+        self.change_job(&what, request).await.map(drop)
+    }
+
+    pub(crate) async fn events(
+        &self,
+        request: &pb::ListEventsRequest,
+    ) -> Result<pb::ListEventsResponse, ClientError> {
+        let plan = self.plan("list the events", true);
+        Ok(unary!(self, plan, JobsClient.events(request.clone()))?.0)
     }
 
     /// Names the job's recovery line, or the files that all its workers of `run` have now. The

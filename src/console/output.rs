@@ -19,7 +19,7 @@ use unicode_width::UnicodeWidthStr;
 
 use super::{exit::Failure, log};
 pub(crate) use crate::domain::text::plain;
-pub(crate) use crate::health::words::counted;
+pub(crate) use crate::health::words::{counted, moment};
 use crate::{
     client::Effect,
     env::{fs, task},
@@ -264,6 +264,15 @@ pub(crate) fn table<R>(rows: &[R], columns: &[Column<R>]) -> String {
     aligned(&headers, &rows.iter().map(cells).collect::<Vec<_>>())
 }
 
+/// The columns, without those about checkpoints unless some row `has_checkpoints`.
+pub(crate) fn relevant<R>(columns: &[Column<R>], has_checkpoints: bool) -> Vec<Column<R>> {
+    let is_about_them = |header| ["checkpoint", "line", "keeps"].contains(&header);
+    let kept = columns
+        .iter()
+        .filter(|it| has_checkpoints || !is_about_them(it.0));
+    kept.copied().collect()
+}
+
 /// How a column of a table is written.
 struct Alignment {
     width: usize,
@@ -321,20 +330,6 @@ fn is_number(cell: &str) -> bool {
 /// Formats a value; `-` if there is none.
 pub(crate) fn or_dash<T: ToString>(value: Option<T>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
-}
-
-/// Formats a time for people, in UTC; `-` for 0.
-pub(crate) fn moment(unix_ms: u64) -> String {
-    // The last second with a year of four digits; later values are not times.
-    const LAST: u64 = 253_402_300_799_000;
-    match unix_ms {
-        0 => "-".to_owned(),
-        1..=LAST => {
-            let since = std::time::Duration::from_millis(unix_ms);
-            humantime::format_rfc3339_seconds(std::time::UNIX_EPOCH + since).to_string()
-        }
-        _ => unix_ms.to_string(),
-    }
 }
 
 /// Who runs this command, and where, for a fenced incarnation to read.

@@ -27,5 +27,6 @@ pub(crate) async fn count(server: &str, directory: &Path) -> Result<u64, Box<dyn
 
     // After this, the file survives the loss of this machine together with a server.
     job.wait(worker.checkpoint().await?).await?;
+    worker.finish().await?;
     Ok(starts)
 }

@@ -92,3 +92,11 @@ pub(crate) const FOLD_BYTES_MIN: u64 = 64 << 20;
 
 /// Most ranges of files in one request of `Journals/ReadFiles`.
 pub(crate) const RANGES_MAX: usize = 30_000;
+
+/// Most events that are kept of one job, or of the cluster itself.
+pub(crate) const EVENTS_PER_JOB_MAX: usize = 500;
+/// Most events in all. With the longest names they still fit one answer.
+pub(crate) const EVENTS_MAX: usize = 5000;
+
+/// Most paths whose writes a request of `Journals/ReadFiles` asks for.
+pub(crate) const WRITTEN_PATHS_MAX: usize = 64;

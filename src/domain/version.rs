@@ -58,6 +58,8 @@ impl ClusterVersion {
     pub(crate) const OLDEST_SERVED: Self = Self(17);
     /// The state's hash covers the records that each command has changed, and each outcome travels as itself.
     pub(crate) const HASHED_CHANGES: Self = Self(18);
+    /// The servers list what has happened, and keep what hosts say of themselves.
+    pub(crate) const EVENTS: Self = Self(18);
     /// The newest that this program knows.
     pub const NEWEST: Self = Self::CONSENT;
 }

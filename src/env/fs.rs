@@ -25,7 +25,7 @@ pub(crate) use super::read_only::{move_tree, remove_tree};
 #[cfg(feature = "server")]
 pub(crate) use super::room::{inodes, name_shortage, take_quota_hit, taken_only_by};
 #[cfg(feature = "server")]
-pub use super::room::{is_full, set_aside, taken_by_all, with_room};
+pub use super::room::{is_full, set_aside, taken_by_all, taken_by_each, with_room};
 
 /// The errors of a read that meets corruption. A bad sector gives `EIO`, and so does a wrong
 /// checksum on Btrfs and ZFS. ext4 and XFS give the others for corrupt metadata.

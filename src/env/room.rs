@@ -110,27 +110,39 @@ pub fn set_aside(path: &Path, bytes: u64) -> io::Result<()> {
 /// How much room a directory takes with everything in it. A file with several names counts once. Not counted: what is removed
 /// meanwhile or may not be read, such as `lost+found`, and a simulated disk.
 pub fn taken_by_all(path: &Path) -> io::Result<u64> {
+    Ok(taken_by_each(&[path.to_owned()])?.into_iter().sum())
+}
+
+/// The same for several directories or files. What several of them have counts for the first.
+pub fn taken_by_each(paths: &[std::path::PathBuf]) -> io::Result<Vec<u64>> {
     #[cfg(not(sim))]
     {
         use io::ErrorKind::{NotFound, PermissionDenied};
         use std::os::unix::fs::MetadataExt;
-        let (mut bytes, mut seen) = (0, std::collections::HashSet::new());
-        let mut dirs = vec![path.to_owned()];
-        while let Some(dir) = dirs.pop() {
-            let entries = match std::fs::read_dir(&dir) {
-                Err(error) if matches!(error.kind(), NotFound | PermissionDenied) => continue,
-                entries => entries?,
-            };
-            for entry in entries {
-                let entry = entry?;
-                let found = match entry.metadata() {
+        let (mut bytes, mut seen) = (vec![0; paths.len()], std::collections::HashSet::new());
+        for (nth, path) in paths.iter().enumerate() {
+            // Only the given paths may be symbolic links to what is meant.
+            let mut open = vec![(path.clone(), std::fs::metadata(path))];
+            while let Some((path, found)) = open.pop() {
+                let entries = found.and_then(|found| {
+                    let is_shared = found.is_dir() || found.nlink() > 1 || paths.contains(&path);
+                    if is_shared && !seen.insert((found.dev(), found.ino())) {
+                        return Ok(None);
+                    }
+                    bytes[nth] += if found.is_dir() {
+                        0
+                    } else {
+                        found.blocks() * 512
+                    };
+                    found.is_dir().then(|| std::fs::read_dir(&path)).transpose()
+                });
+                let entries = match entries {
                     Err(error) if matches!(error.kind(), NotFound | PermissionDenied) => continue,
-                    found => found?,
+                    entries => entries?,
                 };
-                if found.is_dir() {
-                    dirs.push(entry.path());
-                } else if found.nlink() < 2 || seen.insert((found.dev(), found.ino())) {
-                    bytes += found.blocks() * 512;
+                for entry in entries.into_iter().flatten() {
+                    let entry = entry?;
+                    open.push((entry.path(), entry.metadata()));
                 }
             }
         }
@@ -138,8 +150,7 @@ pub fn taken_by_all(path: &Path) -> io::Result<u64> {
     }
     #[cfg(sim)]
     {
-        let _ = path;
-        Ok(0)
+        Ok(vec![0; paths.len()])
     }
 }
 

@@ -22,8 +22,10 @@ const CHECKS: &[(&str, Severity, &str, Check)] = &[
     ("cluster", Critical, "The cluster does not serve", cluster),
     ("member_down", Warning, "A member is down", member_down),
     ("member_cut_off", Warning, "A member is cut off", member_cut_off),
+    ("program_blocked", Warning, "A program under run answers no client", job_space::blocked),
     ("job_held_back", Warning, "A job is held back", job_space::held_back),
     ("job_limit", Warning, "A job is running out of space", job_space::limit),
+    ("max_size", Warning, "A program is running out of space", job_space::max_size),
     ("disk_space", Warning, "A disk is short of space", disk_space),
     ("disk_slow", Warning, "A disk is slow", disk_slow),
     ("member_behind", Warning, "A member is behind", member_behind),
@@ -32,10 +34,12 @@ const CHECKS: &[(&str, Severity, &str, Check)] = &[
     ("client_certificate_expiry", Warning, "A client's certificate needs renewal", client_certificate_expiry),
     ("restore_failed", Warning, "A worker cannot be restored", restore_failed),
     ("holder_silent", Warning, "A program under run is gone", holder_silent),
+    ("workers_down", Warning, "All workers of a job are gone", workers_down),
     ("program_failing", Warning, "A program under run keeps failing", program_failing),
     ("files_unused", Warning, "A program under run uses none of its files", files_unused),
     ("rollback_unfinished", Warning, "A rollback has not finished", rollback_unfinished),
     ("hosts_differ", Warning, "The hosts of a program differ", hosts_differ),
+    ("max_size_differs", Warning, "The hosts of a program have different limits", job_space::max_size_differs),
     ("standby_lost", Warning, "A program under run has no standby", standby_lost),
     ("history_unbounded", Warning, "A history grows beyond its bound", history_unbounded),
     ("history_dropped", Warning, "Old history was dropped to make room", history_dropped),
@@ -330,6 +334,10 @@ fn disk_space(report: &Report, found: &mut Finding) {
     }
     found.command("enlarge the disk, or see what takes the space", JOBS);
     found.command(
+        "see what the servers need beside the jobs",
+        "dos-cluster status --disk",
+    );
+    found.command(
         "delete a worker that is not needed any more",
         "dos-cluster worker rm --now JOB/WORKER",
     );
@@ -490,11 +498,23 @@ fn holder_silent(report: &Report, found: &mut Finding) {
 }
 
 /// The first worker's name, and "worker j/w1 and 2 more".
-fn concerned(stat: &pb::WorkerProblemStat) -> (String, String) {
+pub(super) fn concerned(stat: &pb::WorkerProblemStat) -> (String, String) {
     let pb::WorkerRef { job, worker } = stat.worker.clone().unwrap_or_default();
     let name = format!("{job}/{worker}");
     let all = workers(&name, stat.workers);
     (name, all)
+}
+
+fn workers_down(report: &Report, found: &mut Finding) {
+    found.advise("read the workers' output, and start them again");
+    for down in report.down_jobs.iter().filter(|_| report.healthy) {
+        let (job, time) = (&down.job, span(down.for_ms / 1000));
+        found.fact(format!("no worker of job {job} has run for {time}"));
+        found.command(
+            "if the job is not meant to run",
+            format!("dos-cluster job stop {}", argument(job)),
+        );
+    }
 }
 
 fn program_failing(report: &Report, found: &mut Finding) {

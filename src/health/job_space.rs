@@ -1,6 +1,6 @@
-//! The checks of jobs that are short of space.
+//! The checks of jobs and programs that are short of space.
 
-use super::{Finding, Report};
+use super::{Finding, Report, checks::concerned};
 use crate::{
     domain::ByteSize,
     quote::argument,
@@ -58,4 +58,43 @@ pub(super) fn limit(report: &Report, found: &mut Finding) {
             format!("dos-cluster job set --max-bytes SIZE {}", argument(job)),
         );
     }
+}
+
+pub(super) fn blocked(report: &Report, found: &mut Finding) {
+    for stat in &report.blocked_programs {
+        let ((name, all), job) = (concerned(stat), stat.worker.clone().unwrap_or_default().job);
+        found.fact(format!(
+            "the program of {all} answers no client: its responses wait for writes that the \
+             cluster has no room for"
+        ));
+        found.command(
+            "enlarge the servers' disks if they are full, or else raise the job's limit",
+            format!("dos-cluster job set --max-bytes SIZE {}", argument(&job)),
+        );
+        found.command(
+            format!("or remove files, on {}", stat.why),
+            format!("dos-cluster exec {} -- rm FILE", argument(&name)),
+        );
+    }
+}
+
+pub(super) fn max_size(report: &Report, found: &mut Finding) {
+    for stat in &report.tight_programs {
+        found.fact(format!("{}: {}", concerned(stat).1, stat.why));
+    }
+    found.advise(
+        "remove files, or start each of its hosts with a higher --max-size; in Kubernetes, \
+         enlarge the volume's claim",
+    );
+}
+
+pub(super) fn max_size_differs(report: &Report, found: &mut Finding) {
+    for stat in &report.differing_limits {
+        let all = concerned(stat).1;
+        found.fact(format!(
+            "a failover would change the --max-size of {all}: it is {}",
+            stat.why
+        ));
+    }
+    found.advise("start all its hosts with the same --max-size");
 }

@@ -98,6 +98,11 @@ pub(crate) fn for_job(all: pb::StatusResponse, job: &JobName) -> pb::StatusRespo
         differing_hosts: problems(all.differing_hosts),
         unfinished_rollbacks: problems(all.unfinished_rollbacks),
         failing_programs: problems(all.failing_programs),
+        blocked_programs: problems(all.blocked_programs),
+        tight_programs: problems(all.tight_programs),
+        differing_limits: problems(all.differing_limits),
+        down_jobs: overdue(all.down_jobs),
+        disk_parts: None,
         recent_appends: Vec::new(),
         rehearsals: all.rehearsals.map(|all| rehearsals_of(all, job)),
     }

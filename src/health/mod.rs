@@ -3,12 +3,14 @@
 
 mod archive;
 mod checks;
+pub(crate) mod events;
 mod finding;
 mod job_space;
 mod job_view;
 pub(crate) mod program;
 pub(crate) mod report;
 mod rows;
+mod tally;
 pub(crate) mod words;
 
 pub(crate) use checks::findings;
@@ -18,6 +20,7 @@ pub(crate) use finding::{Finding, Severity, Step};
 pub(crate) use job_view::for_job;
 pub(crate) use report::Report;
 pub(crate) use rows::{DiskRow, NodeRow};
+pub(crate) use tally::Tally;
 
 /// The metadata by which a call of `Status` asks for what takes a look at every worker. Workers call it too, and go without.
 const DETAILS_HEADER: &str = "dos-status-details";

@@ -77,6 +77,14 @@ pub(crate) struct Report {
     pub(crate) differing_hosts: Vec<pb::WorkerProblemStat>,
     #[serde(skip)]
     pub(crate) unfinished_rollbacks: Vec<pb::WorkerProblemStat>,
+    #[serde(skip)]
+    pub(crate) blocked_programs: Vec<pb::WorkerProblemStat>,
+    #[serde(skip)]
+    pub(crate) tight_programs: Vec<pb::WorkerProblemStat>,
+    #[serde(skip)]
+    pub(crate) differing_limits: Vec<pb::WorkerProblemStat>,
+    #[serde(skip)]
+    pub(crate) down_jobs: Vec<pb::OverdueStat>,
     /// The time by the cluster's clock.
     #[serde(skip)]
     pub(crate) now_unix_ms: u64,
@@ -163,6 +171,25 @@ impl Foreign {
     }
 }
 
+/// Adds a row for each node that was asked, and is no member.
+fn add_others<E: Display>(
+    nodes: &mut Vec<NodeRow>,
+    asked: &[(String, Result<pb::StatusResponse, E>)],
+    cluster_id: Option<&str>,
+) {
+    for (address, answer) in asked {
+        let is_known = match answer {
+            Ok(status) => nodes.iter().any(|row| {
+                cluster_id == Some(&status.cluster_id) && row.node == node_name(status.node_id)
+            }),
+            Err(_) => nodes.iter().any(|row| row.address == *address),
+        };
+        if !is_known {
+            nodes.push(other_row(address, answer, cluster_id));
+        }
+    }
+}
+
 impl Report {
     /// Makes the report from the nodes' answers; errors are shown as they are.
     pub(crate) fn of<E: Display>(asked: &[(String, Result<pb::StatusResponse, E>)]) -> Self {
@@ -170,6 +197,7 @@ impl Report {
         let best = witness.as_ref().map(Witness::status);
         let cluster_id = best.map(|status| status.cluster_id.clone());
         let (mut nodes, mut missing, mut moved) = (Vec::new(), Vec::new(), Vec::new());
+        let told = best.cloned().unwrap_or_default();
         for status in best.map_or(&[][..], |best| &best.members) {
             let Some(member) = &status.member else {
                 continue;
@@ -186,18 +214,7 @@ impl Report {
             nodes.push(row);
         }
         let foreign = Foreign::among(asked, cluster_id.as_deref());
-        for (address, answer) in asked {
-            let is_known = match answer {
-                Ok(status) => nodes.iter().any(|row| {
-                    cluster_id.as_ref() == Some(&status.cluster_id)
-                        && row.node == node_name(status.node_id)
-                }),
-                Err(_) => nodes.iter().any(|row| row.address == *address),
-            };
-            if !is_known {
-                nodes.push(other_row(address, answer, cluster_id.as_deref()));
-            }
-        }
+        add_others(&mut nodes, asked, cluster_id.as_deref());
         let all = best.into_iter().chain(answers(asked));
         let mut clocks = all.map(|status| status.now_unix_ms);
         let mut report = Self {
@@ -211,31 +228,48 @@ impl Report {
             syncs_nothing: false,
             takes_no_data: false,
             has_fork: false,
-            warnings: best.map(|best| best.warnings.clone()).unwrap_or_default(),
+            warnings: told.warnings,
             foreign,
             nodes,
             restores: Restores::of(asked),
             backups: best.and_then(Backups::of),
             archive: best.and_then(|best| Archive::of(answers(asked), best)),
-            late_workers: best.map_or_else(Vec::new, |it| it.late_workers.clone()),
-            silent_holders: best.map_or_else(Vec::new, |it| it.silent_holders.clone()),
-            short_histories: best.map_or_else(Vec::new, |it| it.short_histories.clone()),
-            bookmarks: best.map_or_else(Vec::new, |it| it.bookmarks.clone()),
-            large_savepoints: best.map_or_else(Vec::new, |it| it.large_savepoints.clone()),
-            tight_jobs: best.map_or_else(Vec::new, |it| it.tight_jobs.clone()),
-            lost_standbys: best.map_or_else(Vec::new, |it| it.lost_standbys.clone()),
-            unused_files: best.map_or_else(Vec::new, |it| it.unused_files.clone()),
-            differing_hosts: best.map_or_else(Vec::new, |it| it.differing_hosts.clone()),
-            unfinished_rollbacks: best.map_or_else(Vec::new, |it| it.unfinished_rollbacks.clone()),
-            failing_programs: best.map_or_else(Vec::new, |it| it.failing_programs.clone()),
-            history_problems: best.map_or_else(Vec::new, |it| it.history_problems.clone()),
-            histories_dropped: best.map_or_else(Vec::new, |it| it.histories_dropped.clone()),
+            late_workers: told.late_workers,
+            silent_holders: told.silent_holders,
+            short_histories: told.short_histories,
+            bookmarks: told.bookmarks,
+            large_savepoints: told.large_savepoints,
+            tight_jobs: told.tight_jobs,
+            lost_standbys: told.lost_standbys,
+            unused_files: told.unused_files,
+            differing_hosts: told.differing_hosts,
+            unfinished_rollbacks: told.unfinished_rollbacks,
+            failing_programs: told.failing_programs,
+            history_problems: told.history_problems,
+            histories_dropped: told.histories_dropped,
+            blocked_programs: told.blocked_programs,
+            tight_programs: told.tight_programs,
+            differing_limits: told.differing_limits,
+            down_jobs: told.down_jobs,
             now_unix_ms: clocks.find(|now| *now > 0).unwrap_or(0),
         };
         let following = witness.as_ref().map_or(0, |it| it.following(asked));
         report.judge(witness.as_ref(), following);
         report.explain(best, asked);
         report
+    }
+
+    /// What takes the space of the servers' data directories: the servers that tell, and for each label their bytes.
+    pub(crate) fn disk_table(&self) -> (Vec<&str>, Vec<(&'static str, Vec<u64>)>) {
+        let told = self
+            .nodes
+            .iter()
+            .filter_map(|it| Some((it.name(), it.disk.as_ref()?.parts?.labelled())));
+        let (names, parts): (Vec<_>, Vec<_>) = told.unzip();
+        let labels = pb::DiskParts::default().labelled().into_iter().enumerate();
+        let rows =
+            labels.map(|(nth, (label, _))| (label, parts.iter().map(|it| it[nth].1).collect()));
+        (names, rows.collect())
     }
 
     /// Adds what the members have found out about each other: what is slow, and who has another history.

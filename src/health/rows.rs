@@ -119,6 +119,8 @@ pub(crate) struct DiskRow {
     pub(crate) size_bytes: u64,
     /// What the data directory takes.
     pub(crate) used_bytes: u64,
+    /// What takes that space; `null` for a writer.
+    pub(crate) parts: Option<pb::DiskParts>,
     /// At the pace of the last hour.
     pub(crate) growth_per_day_bytes: u64,
     /// After how long the disk is full at that pace; `null`: not within a year.
@@ -128,6 +130,26 @@ pub(crate) struct DiskRow {
     pub(crate) largest_job_percent: Option<u32>,
     /// What the disk is short of; `null`: free space in the data directory, or nothing.
     pub(crate) shortage: Option<String>,
+}
+
+impl pb::DiskParts {
+    /// Each part with its label, and then their sum.
+    pub(crate) fn labelled(self) -> [(&'static str, u64); 7] {
+        [
+            ("Jobs", self.jobs_bytes),
+            ("Tables, and space not yet returned", self.state_bytes),
+            ("Raft log", self.log_bytes),
+            ("Raft snapshots", self.snapshots_bytes),
+            ("Reserve for a full disk", self.reserve_bytes),
+            ("Restore tests and other files", self.other_bytes),
+            ("Total", self.total_bytes()),
+        ]
+    }
+
+    pub(crate) fn total_bytes(self) -> u64 {
+        let stored = self.jobs_bytes + self.state_bytes + self.log_bytes + self.snapshots_bytes;
+        stored + self.reserve_bytes + self.other_bytes
+    }
 }
 
 impl DiskRow {
@@ -145,6 +167,7 @@ impl DiskRow {
             free_bytes: disk.free_bytes,
             size_bytes: disk.size_bytes,
             used_bytes: disk.used_bytes,
+            parts: status.disk_parts,
             growth_per_day_bytes: disk.growth_per_day_bytes,
             full_in_s: disk.full_in_s,
             shortage: text(&status.disk_shortage),

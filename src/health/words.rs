@@ -31,3 +31,17 @@ pub(crate) fn listed(items: impl IntoIterator<Item = impl ToString>) -> Option<S
         .map(|it| it.to_string())
         .reduce(|all, next| format!("{all}, {next}"))
 }
+
+/// Formats a time for people, in UTC; `-` for 0.
+pub(crate) fn moment(unix_ms: u64) -> String {
+    // The last second with a year of four digits; later values are not times.
+    const LAST: u64 = 253_402_300_799_000;
+    match unix_ms {
+        0 => "-".to_owned(),
+        1..=LAST => {
+            let since = std::time::Duration::from_millis(unix_ms);
+            humantime::format_rfc3339_seconds(std::time::UNIX_EPOCH + since).to_string()
+        }
+        _ => unix_ms.to_string(),
+    }
+}

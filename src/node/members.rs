@@ -20,6 +20,8 @@ const SLOW_MS_MAX: u64 = 5_000;
 const LOOK_AGAIN: Duration = Duration::from_millis(10);
 /// For so long the leader does not follow the commits after an operator or a hanging disk has moved it.
 pub(super) const STAY: Duration = Duration::from_hours(1);
+/// Why a leader hands over after `leader transfer`.
+const ASKED: &str = "an operator has asked for it";
 
 /// Carries out a change on this node, which must lead.
 ///
@@ -69,7 +71,7 @@ pub(super) async fn change_here(
         Change::Remove(node) => remove(group, &status, NodeId(node)).await?,
         Change::TransferLeader(0) => {
             let to = fresh_successor(group).await?;
-            group.transfer_leader(to).await?;
+            group.transfer_leader(to, ASKED).await?;
             group.keep_leader_for(STAY);
         }
         Change::TransferLeader(node) => {
@@ -81,7 +83,7 @@ pub(super) async fn change_here(
                 )));
             }
             if NodeId(node) != group.peers().identity().node {
-                hand_to(group, NodeId(node)).await?;
+                hand_to(group, NodeId(node), ASKED).await?;
             }
             group.keep_leader_for(STAY);
         }
@@ -95,9 +97,9 @@ pub(super) async fn change_here(
 }
 
 /// Hands leadership to another voter, once that and a majority have answered.
-pub(super) async fn hand_to(group: &Group, to: NodeId) -> Result<(), ProposeError> {
+pub(super) async fn hand_to(group: &Group, to: NodeId, why: &str) -> Result<(), ProposeError> {
     confirm(group, |status, silent| check_successor(status, silent, to)).await?;
-    group.transfer_leader(to).await
+    group.transfer_leader(to, why).await
 }
 
 async fn remove(group: &Group, status: &GroupStatus, gone: NodeId) -> Result<(), ProposeError> {
@@ -117,7 +119,7 @@ async fn remove(group: &Group, status: &GroupStatus, gone: NodeId) -> Result<(),
     if gone == group.peers().identity().node {
         // After removing itself a leader would go on leading for a while; so another one carries out the change.
         let to = fresh_successor(group).await?;
-        group.transfer_leader(to).await?;
+        group.transfer_leader(to, "it is being removed").await?;
         return Err(ProposeError::NotLeader { leader: Some(to) });
     }
     group.remove(gone).await

@@ -274,7 +274,11 @@ async fn hand_over(active: &ActiveNode) {
     let Some(to) = members::successor(&status, active.router.me()) else {
         return;
     };
-    if group.transfer_leader(to).await.is_err() {
+    if group
+        .transfer_leader(to, "it is shutting down")
+        .await
+        .is_err()
+    {
         return;
     }
     let mut leader = group.watch_leader();

@@ -181,6 +181,7 @@ async fn ask_to_stand(peers: &PeerBook, member: NodeId, vote: Vote) -> Option<bo
         from_leader: Some(vote_to_pb(&vote)),
         to_node_id: member.0,
         last_log_id: None,
+        why: String::new(),
     };
     let answer = time::timeout(CONFIRMED_WITHIN, client.transfer_leader(request)).await;
     Some(answer.ok()?.ok()?.into_inner().accepted)

@@ -675,12 +675,17 @@ impl Group {
     ///
     /// # Errors
     /// When Raft has stopped.
-    pub async fn transfer_leader(&self, to: NodeId) -> Result<(), ProposeError> {
+    pub async fn transfer_leader(&self, to: NodeId, why: &str) -> Result<(), ProposeError> {
+        self.leader_contact.note_handover(why.into());
         self.raft
             .trigger()
             .transfer_leader(to.0)
             .await
             .map_err(|fatal| ProposeError::Stopped(fatal.to_string()))
+    }
+
+    pub(crate) fn take_accession(&self) -> Option<super::leader_contact::Accession> {
+        self.leader_contact.take_accession()
     }
 
     /// Stops Raft on this node, and flushes the state, so that the next start replays nothing; the log is synced by closing it

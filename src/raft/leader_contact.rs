@@ -28,6 +28,21 @@ struct Known {
     successor: Option<(LeaderId, NodeId, Instant)>,
     /// Has a clone for each vote that this node waits for.
     votes_awaited: Arc<()>,
+    /// Why this node hands over, or its leader does, and when that was said.
+    handover: Option<(String, Instant)>,
+    /// The term in which this node has last led.
+    led_in: Option<u64>,
+    accession: Option<Accession>,
+}
+
+/// This node has begun to lead, or leads again after it had no majority.
+#[derive(Debug, Clone)]
+pub(crate) struct Accession {
+    pub(crate) at: Instant,
+    /// For how long it had heard of no leader; `None`: not since its start.
+    pub(crate) silence: Option<Duration>,
+    /// Why the last leader has handed over, if it has.
+    pub(crate) handover: Option<String>,
 }
 
 impl LeaderContact {
@@ -38,9 +53,40 @@ impl LeaderContact {
         }
     }
 
-    /// Notes that the current leader, which may be this node, has just sent something.
+    /// Notes that the current leader has just sent something.
     pub(super) fn record(&self) {
         self.known.lock().heard_at = Some(Instant::now());
+    }
+
+    /// The same if this node leads, and has a majority.
+    pub(super) fn record_own(&self, term: u64) {
+        let (mut known, at) = (self.known.lock(), Instant::now());
+        let silence = known.heard_at.replace(at).map(|it| at - it);
+        let was_lost = silence > Some(self.election_timeout * ELECTION_TIMEOUTS);
+        if known.led_in.replace(term) != Some(term) || was_lost {
+            let handover = known.handover.take();
+            let handover = handover.filter(|(_, said)| at - *said < self.election_timeout);
+            known.accession = Some(Accession {
+                at,
+                silence,
+                handover: handover.map(|(why, _)| why),
+            });
+        }
+    }
+
+    /// Returns each accession once.
+    pub(super) fn take_accession(&self) -> Option<Accession> {
+        self.known.lock().accession.take()
+    }
+
+    /// Notes why this node hands over, or its leader does.
+    pub(super) fn note_handover(&self, why: String) {
+        self.known.lock().handover = Some((why, Instant::now())).filter(|it| !it.0.is_empty());
+    }
+
+    pub(super) fn why_handover(&self) -> String {
+        let handover = self.known.lock().handover.clone();
+        handover.map(|(why, _)| why).unwrap_or_default()
     }
 
     /// When the leader was last heard from; `None` when it never was.

@@ -523,6 +523,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             from_leader: Some(vote_to_pb(request.from_leader())),
             to_node_id: *request.to_node_id(),
             last_log_id: request.last_log_id().map(log_id_to_pb),
+            why: self.contact.why_handover(),
         };
         let mut client = self.client()?;
         let answer = self

@@ -134,7 +134,7 @@ impl Timers {
             if renews {
                 self.pings.set_matched();
                 self.pings.note_own_commit();
-                self.contact.record();
+                self.contact.record_own(seen.vote.leader_id.term);
                 self.raft.trigger().heartbeat().await?;
             }
             self.ping_all(&seen.members, renews);

@@ -37,6 +37,8 @@ pub(crate) struct Runner {
     /// Whether its program is frozen or killed when the lease runs out. Release 0.6.0 does not say, and a lease records it only from
     /// [`ClusterVersion::CONSENT`](crate::domain::ClusterVersion::CONSENT) on.
     pub(crate) halts: Option<bool>,
+    /// What it says of itself. The same holds for this.
+    pub(crate) state: Option<pb::HostState>,
 }
 
 /// A worker has one from its first `run` on.
@@ -52,9 +54,22 @@ pub(crate) struct Lease {
     pub(crate) repairs: Vec<pb::RepairStat>,
     pub(crate) deploys: Option<pb::Deploys>,
     pub(crate) usage: Option<pb::FileUsage>,
+    /// These two serve only the [events](super::events).
+    pub(crate) interruption: Option<pb::Interruption>,
+    pub(crate) freeze: u64,
 }
 
 impl Lease {
+    /// Whether the holder has last reported that its program serves.
+    pub(in crate::rules) fn serves(&self) -> bool {
+        let program = self.copies.as_ref().and_then(|it| it.program.as_ref());
+        program
+            .zip(self.holder.as_ref())
+            .is_some_and(|(it, holder)| {
+                it.runner == holder.id && it.stage() >= pb::ProgramStage::Serving
+            })
+    }
+
     pub(crate) fn is_stopped(&self) -> bool {
         self.control.as_ref().is_some_and(|it| it.stopped)
     }
@@ -124,6 +139,18 @@ impl Lease {
             false => "has a later deploy than the running program",
         };
         Some(format!("{} {how}", standby.host))
+    }
+
+    /// The hosts that have lately said how they are, the primary first.
+    pub(crate) fn host_states(
+        &self,
+        now_unix_ms: u64,
+    ) -> impl Iterator<Item = (&str, pb::HostState)> {
+        let since = now_unix_ms.saturating_sub(STANDBY_SILENCE_MS_MAX);
+        let hosts = self.holder.iter().chain(&self.standbys);
+        hosts
+            .filter(move |it| it.seen_unix_ms >= since)
+            .filter_map(|it| Some((it.host.as_str(), it.state?)))
     }
 
     /// The last failure of its program, if more than one program has failed since one was stable, and that is less than an hour ago.
@@ -260,8 +287,8 @@ impl State {
     }
 }
 
-message! { Runner = pb::Runner { id, host, lease_ms, guarded, caught_up, seen_unix_ms, until_ms, sends_consent, halts } }
-message! { Lease = pb::Lease { holder, revision, standbys, copies, control, repairs, deploys, usage } }
+message! { Runner = pb::Runner { id, host, lease_ms, guarded, caught_up, seen_unix_ms, until_ms, sends_consent, halts, state } }
+message! { Lease = pb::Lease { holder, revision, standbys, copies, control, repairs, deploys, usage, interruption, freeze } }
 
 impl Field<pb::Runner> for Runner {
     fn to_pb(&self) -> pb::Runner {

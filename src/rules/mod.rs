@@ -8,6 +8,7 @@ mod bench;
 pub(crate) mod checkpoint;
 pub(crate) mod commands;
 pub(crate) mod deploys;
+pub(crate) mod events;
 pub(crate) mod fold;
 #[cfg(test)]
 mod golden;

@@ -9,9 +9,7 @@ use std::{
     time::Duration,
 };
 
-use prometheus_client::metrics::histogram::Histogram;
-
-use super::{intake::Intake, usage::Usage};
+use super::{commits::Commits, intake::Intake, usage::Usage};
 use crate::{
     client::{ClientError, MirrorHandle, lease::Tenure},
     domain::Offset,
@@ -31,7 +29,7 @@ pub(super) struct Gate {
     pub(super) usage: Arc<Usage>,
     tenure: Tenure,
     sync_timeout: Option<Duration>,
-    waits: Histogram,
+    waits: Commits,
 }
 
 impl Gate {
@@ -40,7 +38,7 @@ impl Gate {
         intake: Arc<Intake>,
         tenure: Tenure,
         sync_timeout: Option<Duration>,
-        waits: Histogram,
+        waits: Commits,
     ) -> Self {
         Self {
             journal: Arc::downgrade(journal),
@@ -113,7 +111,7 @@ impl Gate {
             }
         }
         self.mirror.wait_durable(end).await?;
-        self.waits.observe(began.elapsed().as_secs_f64());
+        self.waits.observe(began.elapsed());
         Ok(())
     }
 }

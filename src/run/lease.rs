@@ -10,7 +10,7 @@ use std::{
 
 use tokio::sync::watch;
 
-use super::{Host, Ports, Run, disk::Disk};
+use super::{Host, Ports, Run, disk::Disk, host_state::HostState};
 use crate::{
     client::{
         ClientError,
@@ -18,6 +18,7 @@ use crate::{
     },
     domain::Epoch,
     env::{
+        rng,
         sync::Mutex,
         task::{self, JoinSet},
         time::{self, uptime},
@@ -36,6 +37,7 @@ impl Claim {
         let grace = run.kill.as_ref().map_or(Duration::ZERO, |it| it.timeout);
         let mut claim = Self::new(&host.client, &host.worker, run.lease, grace);
         (claim.runner.host, claim.runner.guarded) = (host.whoami.clone(), run.standby);
+        claim.host = Some(Arc::new(HostState::of(run, host)));
         claim
     }
 
@@ -132,7 +134,7 @@ pub(super) struct Held {
     /// Whether the cluster knew of a failed program when this was acquired, or an operator may wait for the new start.
     pub(super) reports_success: bool,
     renewing: JoinSet<()>,
-    /// The task of [`Held::report_program`].
+    /// The tasks that report on the program.
     reporting: Mutex<JoinSet<()>>,
 }
 
@@ -250,6 +252,27 @@ impl Held {
                 ..Default::default()
             };
             report_program(claim, stage, ports).await;
+        });
+    }
+
+    /// Tells the cluster, in the background, that the program was frozen until now. Only an event depends on it.
+    pub(super) fn report_freeze(&self, frozen_for: Duration, why: String) {
+        let (claim, thawed) = (self.claim.clone(), uptime());
+        let mut freeze = pb::Freeze {
+            id: rng::u64(),
+            frozen_ms: time::millis(frozen_for),
+            ago_ms: 0,
+            why,
+        };
+        let mut reporting = self.reporting.lock();
+        while reporting.try_join_next().is_some() {}
+        reporting.spawn(async move {
+            while let Err(error) = claim.report(Report::Freeze(freeze.clone())).await
+                && error.kind().is_outage()
+            {
+                time::sleep(REPORT_AGAIN_AFTER).await;
+                freeze.ago_ms = time::millis(uptime().saturating_sub(thawed));
+            }
         });
     }
 

@@ -19,6 +19,7 @@
 //! exec         commands beside the program             strays   moves other files aside
 //! variables    what the program and its commands get   env_file   the syntax of `--env-file`
 //! engine       finds a program that is no descendant   links    finds those that lead out of an import
+//! host_state   what the renewals tell the cluster      commits  how long they take
 //! ```
 //!
 //! The format of a volume is in [`format`](crate::client::volume::format), because restores read it, too. The simulation runs only the
@@ -28,6 +29,7 @@ mod app_writes;
 mod candidate;
 mod chance;
 mod check;
+mod commits;
 mod directory;
 mod disk;
 pub(crate) mod engine;
@@ -38,6 +40,7 @@ mod gate;
 pub(crate) mod guard;
 mod health;
 mod host;
+mod host_state;
 mod idle;
 mod import;
 mod intake;
@@ -54,6 +57,7 @@ mod rhythm;
 pub(crate) mod seal;
 mod shell;
 mod signals;
+mod size_limit;
 mod space;
 mod stall;
 mod standby;
@@ -64,12 +68,7 @@ mod usage;
 mod variables;
 mod volume;
 
-use std::{
-    ffi::OsString,
-    path::PathBuf,
-    sync::{Arc, atomic::AtomicU64},
-    time::Duration,
-};
+use std::{ffi::OsString, path::PathBuf, sync::Arc, time::Duration};
 
 use crate::{
     client::{ClientError, FoldOptions},
@@ -83,6 +82,7 @@ pub(crate) use kill::{KillCommand, PendingKill};
 pub(crate) use ports::{HostTls, Ports, Publish};
 pub(crate) use program::{interpreter_of, missing_interpreter};
 pub(crate) use signals::Signals;
+pub(crate) use size_limit::SizeLimit;
 pub(crate) use status::{Condition, Event, Status};
 pub(crate) use supervisor::supervise;
 pub(crate) use variables::{APP, APP_VARIABLE, Variables, with_app};
@@ -116,7 +116,7 @@ pub(crate) struct Run {
     pub(crate) syncs_at_gate: bool,
     pub(crate) sync_writes: Vec<glob::Pattern>,
     /// It may change at any time.
-    pub(crate) max_size: Option<Arc<AtomicU64>>,
+    pub(crate) max_size: Option<Arc<SizeLimit>>,
     pub(crate) disk_timeout: Duration,
     pub(crate) verify_every: Duration,
     pub(crate) check: Option<Check>,

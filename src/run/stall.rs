@@ -44,6 +44,11 @@ impl<'a> Stall<'a> {
         self.told_of_full.is_some()
     }
 
+    /// Whether the changes have waited for some time, because the job or the cluster is full.
+    pub(super) fn lacks_room(&self) -> bool {
+        self.told_of_full == Some(true)
+    }
+
     pub(super) fn check(&mut self) {
         let status = self.mirror.status();
         if status.lag_bytes() == 0 || status.progress.durable > self.progress.0 {

@@ -1,19 +1,21 @@
 //! What this `run` is doing, for the user, for `--http-listen` and for the reports to the cluster.
 
-use std::time::Duration;
+use std::{
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    time::Duration,
+};
 
 use prometheus_client::{
     metrics::{
         counter::Counter,
         family::Family,
         gauge::{ConstGauge, Gauge},
-        histogram::{Histogram, exponential_buckets},
     },
     registry::Registry,
 };
 use tokio::sync::watch;
 
-use super::gate::Gate;
+use super::{commits::Commits, gate::Gate};
 use crate::{
     client::{
         lease::{RenewalFailure, Tenure},
@@ -66,7 +68,9 @@ pub(crate) struct Status {
     role: Mutex<Role>,
     /// Where the program was last heard to be, in words.
     place: Mutex<String>,
-    pub(super) waits: Histogram,
+    /// Whether the gate holds all responses back, because the cluster has no room for the writes before them.
+    is_gate_stuck: AtomicBool,
+    pub(super) waits: Commits,
     pub(super) restarts: Counter,
     pub(super) freezes: Counter,
     renewal_failures: Family<[(&'static str, &'static str); 1], Counter>,
@@ -94,7 +98,8 @@ impl Status {
             repair: watch::Sender::default(),
             role: Mutex::new(Role::Standby(None)),
             place: Mutex::new("it has not heard from the cluster yet".into()),
-            waits: Histogram::new(exponential_buckets(0.000_05, 2.0, 18)),
+            is_gate_stuck: AtomicBool::default(),
+            waits: Commits::default(),
             restarts: Counter::default(),
             freezes: Counter::default(),
             renewal_failures: Family::default(),
@@ -123,6 +128,19 @@ impl Status {
 
     pub(super) fn set(&self, role: Role) {
         *self.role.lock() = role;
+        self.set_gate_stuck(false);
+    }
+
+    pub(super) fn runs_program(&self) -> bool {
+        matches!(*self.role.lock(), Role::Holder(..))
+    }
+
+    pub(super) fn set_gate_stuck(&self, is_stuck: bool) {
+        self.is_gate_stuck.store(is_stuck, Relaxed);
+    }
+
+    pub(super) fn is_gate_stuck(&self) -> bool {
+        self.is_gate_stuck.load(Relaxed)
     }
 
     pub(super) fn hear(&self, lease: &pb::Lease) {
@@ -167,14 +185,18 @@ impl Status {
         };
         *self.stage.borrow() >= ProgramStage::Serving
             && !*self.is_blocked.borrow()
+            && !self.is_gate_stuck()
             && tenure.lapsed_for().is_none()
     }
 
-    /// What to add to the answer of a probe, if this holder's lease has run out.
-    pub(crate) fn lapse(&self) -> Option<String> {
+    /// What to add to the answer of a probe, if this holder's lease has run out, or its gate is stuck.
+    pub(crate) fn obstacle(&self) -> Option<String> {
         let Role::Holder(_, tenure) = &*self.role.lock() else {
             return None;
         };
+        if self.is_gate_stuck() && tenure.lapsed_for().is_none() {
+            return Some("its responses wait for writes that the cluster has no room for".into());
+        }
         let (seconds, why) = (tenure.lapsed_for()?.as_secs(), tenure.why_late());
         Some(format!(
             "it is frozen, because its lease ran out {seconds} s ago: {why}"
@@ -252,7 +274,7 @@ impl Status {
         registry.register(
             "durable_seconds",
             "Time that an fsync or a response waited for the cluster",
-            self.waits.clone(),
+            self.waits.total.clone(),
         );
         registry.register(
             "restarts",

@@ -5,6 +5,7 @@ mod arguments;
 mod call;
 mod cluster;
 mod coroutine;
+mod ending;
 mod errors;
 mod follower;
 mod gate;
@@ -25,9 +26,16 @@ mod _native {
         worker::Worker,
     };
 
-    /// A process may lose access to Python's library before the first message, as by `setuid`.
     #[pymodule_init]
-    fn import_logging(module: &pyo3::Bound<'_, pyo3::types::PyModule>) -> pyo3::PyResult<()> {
-        module.py().import("logging").map(drop)
+    fn init(module: &pyo3::Bound<'_, pyo3::types::PyModule>) -> pyo3::PyResult<()> {
+        use pyo3::prelude::*;
+        // A process may lose access to Python's library before the first message, as by `setuid`.
+        module.py().import("logging")?;
+        let end = wrap_pyfunction!(crate::ending::end_open_workers, module)?;
+        module
+            .py()
+            .import("atexit")?
+            .call_method1("register", (end,))
+            .map(drop)
     }
 }

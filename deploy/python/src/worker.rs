@@ -16,6 +16,7 @@ use tokio::sync::Mutex as AsyncMutex;
 use crate::{
     arguments::{self, Seconds},
     call::{Call, Nothing, change, nothing, query, refuse_in_handler},
+    ending::{self, Ending},
     errors::exception,
     gate::Gate,
     job::Checkpoint,
@@ -46,15 +47,22 @@ pub(crate) struct Worker {
     worker: Handle<JobWorker>,
     streams: Handle<Streams>,
     gate: Gate,
+    ending: Ending,
 }
 
 impl Worker {
     pub(crate) fn new(worker: JobWorker) -> Self {
         Self {
+            ending: Ending::of(&worker),
             worker: Handle::new("worker", worker),
             streams: Handle::new("worker", Streams::default()),
             gate: Gate::default(),
         }
+    }
+
+    fn unlock(&self) {
+        self.streams.close();
+        self.worker.close();
     }
 
     fn change_files(
@@ -284,27 +292,45 @@ impl Worker {
     }
 
     /// Unlocks the directory. The next resume discards all changes after the recovery line.
-    fn close(&self) {
-        self.streams.close();
-        self.worker.close();
+    ///
+    /// Unless an exception is being handled, this tells the cluster that the worker has ended on
+    /// purpose, and waits up to two seconds for that.
+    fn close(&self, py: Python<'_>) -> PyResult<()> {
+        self.__exit__(&py.import("sys")?.call_method0("exc_info")?.cast_into()?);
+        Ok(())
     }
 
     fn __enter__(this: Py<Self>) -> Py<Self> {
         this
     }
 
-    #[pyo3(signature = (*_exception))]
-    fn __exit__(&self, _exception: &Bound<'_, PyTuple>) {
-        self.close();
+    #[pyo3(signature = (*exception_info))]
+    fn __exit__(&self, exception_info: &Bound<'_, PyTuple>) {
+        let report = self.ending.take(&raised(exception_info));
+        self.unlock();
+        ending::send(exception_info.py(), report);
     }
 
     fn __aenter__(this: Py<Self>, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
         query(async { Ok(this) }).into_coroutine(py)
     }
 
-    #[pyo3(signature = (*_exception))]
-    fn __aexit__<'py>(&self, _exception: &Bound<'py, PyTuple>) -> PyResult<Bound<'py, PyAny>> {
-        self.close();
-        query(async { Ok(nothing(())) }).into_coroutine(_exception.py())
+    #[pyo3(signature = (*exception_info))]
+    fn __aexit__<'py>(&self, exception_info: &Bound<'py, PyTuple>) -> PyResult<Bound<'py, PyAny>> {
+        let report = self.ending.take(&raised(exception_info));
+        self.unlock();
+        let reported = query(async {
+            if let Some(report) = report {
+                report.await;
+            }
+            Ok(nothing(()))
+        });
+        reported.into_coroutine(exception_info.py())
     }
+}
+
+/// The exception among the arguments of `__exit__`, or `None`.
+fn raised<'py>(arguments: &Bound<'py, PyTuple>) -> Bound<'py, PyAny> {
+    let none = || arguments.py().None().into_bound(arguments.py());
+    arguments.get_item(1).unwrap_or_else(|_| none())
 }

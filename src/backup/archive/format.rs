@@ -244,6 +244,9 @@ pub(crate) struct Header {
     /// The chain's last gap.
     #[prost(message, optional, tag = "14")]
     pub(crate) gap: Option<Gap>,
+    /// When that gap was noticed, which may be long after its end. 0 before release 0.7.0.
+    #[prost(uint64, tag = "22")]
+    pub(crate) gap_found_ms: u64,
     /// The encoded `Dating` of the history: when the cluster was restored, and when its clocks went back.
     #[prost(bytes = "vec", tag = "20")]
     pub(crate) dating: Vec<u8>,

@@ -167,7 +167,7 @@ impl Summary {
             ("worker", |row| row.worker.clone()),
             ("checkpoint", |row| or_dash(row.checkpoint.as_ref())),
             ("files", |row| row.files.to_string()),
-            ("bytes", |row| row.bytes.to_string()),
+            ("size", |row| ByteSize(row.bytes).to_string()),
             ("result", result),
         ];
         match &self.workers {

@@ -19,7 +19,7 @@ use crate::{
         Column, Context, Exit, Failure, Progress,
         arguments::{FloorArguments, checkpoint_name},
         counted, fields, or_dash,
-        output::whoami,
+        output::{relevant, whoami},
     },
     domain::{ByteSize, JobName, Rejected, Retention},
     pb,
@@ -128,6 +128,8 @@ struct JobRow {
     independent: bool,
     /// Who has stopped the job; `null` unless it is stopped.
     stopped_by: Option<String>,
+    #[serde(skip)]
+    has_checkpoints: bool,
 }
 
 const COLUMNS: &[Column<JobRow>] = &[
@@ -137,16 +139,19 @@ const COLUMNS: &[Column<JobRow>] = &[
         None => row.workers.to_string(),
     }),
     ("journals", |row| row.journals.to_string()),
-    ("bytes", |row| row.bytes.to_string()),
+    ("size", |row| ByteSize(row.bytes).to_string()),
     ("line", |row| or_dash(row.line.as_ref())),
-    ("keeps", |row| row.keep_checkpoints.to_string()),
-    ("for", |row| kept_for(row.retention().time_ms)),
+    ("keeps", |row| {
+        or_dash(row.has_checkpoints.then_some(row.keep_checkpoints))
+    }),
+    ("history", |row| kept_for(row.retention().time_ms)),
 ];
 
 impl JobRow {
     fn of(stat: pb::JobStat) -> Self {
         let retention = stat.retention.map(Retention::from).unwrap_or_default();
         Self {
+            has_checkpoints: stat.has_checkpoints || stat.line.is_some(),
             job: stat.job,
             workers: stat.workers,
             retired_workers: stat.retired,
@@ -198,10 +203,15 @@ impl Job {
 
 async fn list(context: &Context, floor: FloorArguments) -> Result<Exit, Failure> {
     let listed = context.client()?.list_jobs(None, floor.floor()).await?;
-    let rows = listed.jobs.into_iter().map(JobRow::of);
-    context
-        .output
-        .list("jobs", rows, COLUMNS, listed.stale, listed.applied_index)?;
+    let rows = Vec::from_iter(listed.jobs.into_iter().map(JobRow::of));
+    let columns = relevant(COLUMNS, rows.iter().any(|it| it.has_checkpoints));
+    context.output.list(
+        "jobs",
+        rows.into_iter(),
+        &columns,
+        listed.stale,
+        listed.applied_index,
+    )?;
     Ok(Exit::Done)
 }
 
@@ -229,29 +239,42 @@ async fn show(context: &Context, job: &JobName, floor: FloorArguments) -> Result
         } else {
             ""
         };
-        fields(&[
+        let mut lines = vec![
             ("job", row.job.clone()),
             ("workers", workers),
             ("journals", row.journals.to_string()),
-            ("bytes", row.bytes.to_string()),
+            ("size", ByteSize(row.bytes).to_string()),
             ("limit", or_dash(row.max_bytes.map(ByteSize).as_ref())),
             ("line", or_dash(row.line.as_ref())),
             ("archive", row.archive.into()),
             (
                 "keeps",
                 format!(
-                    "{} before the line, {}{whose}{}",
-                    counted(u64::from(row.keep_checkpoints), "checkpoint"),
+                    "{} {}{whose}{}",
+                    kept_in_job(row.has_checkpoints.then_some(row.keep_checkpoints)),
                     how_long(row.retention().time_ms),
                     bound_in_words(row.keep_bytes)
                 ),
             ),
-        ])
+        ];
+        lines.retain(|(name, _)| row.has_checkpoints || *name != "line");
+        fields(&lines)
     })?;
     context
         .output
         .say_if_stale(listed.stale, listed.applied_index);
     Ok(Exit::Done)
+}
+
+/// What a job keeps, given its number of old checkpoints if it has checkpoints at all.
+fn kept_in_job(checkpoints: Option<u32>) -> String {
+    match checkpoints {
+        Some(count) => format!(
+            "{} before the recovery line,",
+            counted(count.into(), "checkpoint")
+        ),
+        None => "its history".into(),
+    }
 }
 
 fn bound_in_words(keep_bytes: Option<u64>) -> String {

@@ -7,11 +7,11 @@ use serde_json::{Value, json};
 use super::{
     archived, bound_in_words,
     expiry::{self, Keeps},
-    how_long,
+    how_long, kept_in_job,
 };
 use crate::{
     client::{Client, Floor},
-    console::{Context, Exit, Failure, arguments, counted},
+    console::{Context, Exit, Failure, arguments},
     domain::{ByteSize, JobName, Rejected, Retention},
     pb,
     rules::job::space::UNLIMITED,
@@ -232,13 +232,19 @@ impl Set {
         set["keep_for_ms"] = keep_for_ms.into();
         set["keep_bytes"] = keep_bytes.into();
 
+        let has_checkpoints = job.is_none()
+            || self.keep_checkpoints.is_some()
+            || listed
+                .jobs
+                .iter()
+                .any(|it| it.has_checkpoints || it.line.is_some());
         let who = match job {
             Some(job) => format!("job {job} keeps"),
             None => "jobs without a setting of their own keep".to_owned(),
         };
         Ok(format!(
-            "{who} {} before the recovery line, {}{}",
-            counted(u64::from(retention.checkpoints), "checkpoint"),
+            "{who} {} {}{}",
+            kept_in_job(has_checkpoints.then_some(retention.checkpoints)),
             how_long(retention.time_ms),
             bound_in_words(keep_bytes)
         ))

@@ -56,7 +56,7 @@ Examples:
 
 With --copy, nobody is fenced and nothing changes in the cluster. For point-in-time recovery of a
 worker of `run`, give a time in its retention window, which `dos-cluster worker show` prints as
-REACHES BACK TO: '10m ago', '09:14' or '2026-12-26 09:14:30' in local time, or RFC 3339.
+RETENTION WINDOW FROM: '10m ago', '09:14' or '2026-12-26 09:14:30' in local time, or RFC 3339.
 
 The latest state of a worker whose directory is scanned, as in Python, is its newest checkpoint.
 
@@ -548,7 +548,7 @@ fn text(summary: &Summary) -> String {
     let columns: &[Column<JournalRow>] = &[
         ("journal", |row| row.journal.clone()),
         ("kind", |row| row.kind.to_owned()),
-        ("bytes", |row| row.bytes.to_string()),
+        ("size", |row| ByteSize(row.bytes).to_string()),
         ("records", |row| {
             or_dash((row.kind != JournalKind::Raw.as_str()).then_some(row.records))
         }),

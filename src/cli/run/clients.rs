@@ -200,10 +200,10 @@ impl Clients {
             let answer = move || match is(&status) {
                 true => std::future::ready((StatusCode::OK, "ok\n".to_owned())),
                 false => {
-                    let lapse = status.lapse().map_or_else(String::new, |it| it + "\n");
+                    let obstacle = status.obstacle().map_or_else(String::new, |it| it + "\n");
                     std::future::ready((
                         StatusCode::SERVICE_UNAVAILABLE,
-                        format!("{otherwise}{lapse}"),
+                        format!("{otherwise}{obstacle}"),
                     ))
                 }
             };

@@ -3,10 +3,7 @@
 use std::{
     io::Read,
     path::{Path, PathBuf},
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::Arc,
     time::Duration,
 };
 
@@ -15,6 +12,7 @@ use clap::Args;
 use crate::{
     console::{Failure, arguments},
     env::{fs, task, time},
+    run::SizeLimit,
 };
 
 const READ_EVERY: Duration = Duration::from_secs(1);
@@ -38,11 +36,11 @@ pub(super) struct MaxSize {
 
 impl MaxSize {
     /// Returns the limit, and keeps it up to date as long as the runtime lives.
-    pub(super) fn follow(self) -> Result<Option<Arc<AtomicU64>>, Failure> {
+    pub(super) fn follow(self) -> Result<Option<Arc<SizeLimit>>, Failure> {
         let Some(path) = self.max_size_file else {
-            return Ok(self.max_size.map(|bytes| Arc::new(bytes.into())));
+            return Ok(self.max_size.map(|bytes| Arc::new(SizeLimit::new(bytes))));
         };
-        let limit = Arc::new(AtomicU64::new(read(&path).map_err(Failure::usage)?));
+        let limit = Arc::new(SizeLimit::new(read(&path).map_err(Failure::usage)?));
         let followed = limit.clone();
         tokio::spawn(async move {
             let mut failures = 0_u64;
@@ -51,7 +49,7 @@ impl MaxSize {
                 let path = path.clone();
                 match task::blocking(move || read(&path)).await {
                     Ok(bytes) => {
-                        followed.store(bytes, Ordering::Relaxed);
+                        followed.set(bytes);
                         failures = 0;
                     }
                     Err(why) => {

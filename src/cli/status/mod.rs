@@ -12,7 +12,7 @@ use crate::{
         Column, Context, Exit, Failure, fields, moment,
         nodes::{Asked, Silence, ask_all, verdict},
         or_dash,
-        output::{output_closed, stdout_is_terminal},
+        output::{aligned, output_closed, stdout_is_terminal},
         stop_signal, table,
     },
     domain::ByteSize,
@@ -31,6 +31,7 @@ const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
 Examples:
   dos-cluster status
   dos-cluster status --watch
+  dos-cluster status --disk
   dos-cluster --endpoints n1:7420,n2:7420 status --all-endpoints
   dos-cluster status -o json | jq '.nodes[] | {node, lag}'
 
@@ -40,6 +41,9 @@ pub(super) struct Status {
     /// Also show endpoints that are not members: waiting nodes, and nodes of other clusters
     #[arg(long)]
     all_endpoints: bool,
+    /// Also show what takes the space of each server's data directory
+    #[arg(long)]
+    disk: bool,
     /// Refresh at this interval (2s by default) until interrupted; with -o json, print one line
     /// each time
     #[arg(short, long, value_name = "INTERVAL", num_args = 0..=1, default_missing_value = "2s", value_parser = interval)]
@@ -74,13 +78,20 @@ impl Status {
             let report = self.report(&client).await?;
             context
                 .output
-                .show(&Document::of(&report), |_| text(&report))?;
+                .show(&Document::of(&report), |_| self.text(&report))?;
             return verdict(&report).map_or(Ok(Exit::Done), Err);
         };
         tokio::select! {
             failed = self.repeat(context, &client, interval) => failed,
             () = stop_signal()? => Ok(Exit::Done),
             () = output_closed() => Ok(Exit::Done),
+        }
+    }
+
+    fn text(&self, report: &Report) -> String {
+        match self.disk {
+            true => format!("{}\n\n{}", text(report).trim_end(), disks_table(report)),
+            false => text(report),
         }
     }
 
@@ -115,7 +126,7 @@ impl Status {
                 let line = |report| format!("{}\n", serde_json::json!(Document::of(report)));
                 report.as_ref().map(line).unwrap_or_default()
             } else {
-                let text = report.as_ref().map(text).unwrap_or_default();
+                let text = report.as_ref().map(|it| self.text(it)).unwrap_or_default();
                 format!(
                     "{separator}{}\n{}\n",
                     moment(time::unix_millis()),
@@ -173,6 +184,18 @@ fn text(report: &Report) -> String {
     format!(
         "{header}\n{}{separator}{problems}",
         nodes_table(&report.nodes)
+    )
+}
+
+fn disks_table(report: &Report) -> String {
+    let (names, rows) = report.disk_table();
+    let rows = rows.into_iter().map(|(label, bytes)| {
+        let sizes = bytes.into_iter().map(|it| ByteSize(it).to_string());
+        [label.to_owned()].into_iter().chain(sizes).collect()
+    });
+    aligned(
+        &[&["data directory"], &names[..]].concat(),
+        &Vec::from_iter(rows),
     )
 }
 

@@ -6,12 +6,13 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::{
-    console::{Column, Context, Exit, Failure, Progress, arguments, moment, table},
+    console::{Column, Context, Exit, Failure, Progress, arguments, moment, or_dash, table},
     domain::WorkerRef,
-    volume::history::{NameChange, When},
+    health::words::span,
+    volume::history::{FileChange, When},
 };
 
-/// Show when the files and directories of a worker of `run` were created, renamed and removed
+/// Show when the files and directories of a worker of `run` were created, written, renamed and removed
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -19,8 +20,9 @@ Examples:
   dos-cluster restore --job shop --worker db --copy --at pos:81920 --path uploads/a.jpg --to ./found
 
 Each line shows the --at value that restores the files as they were just before that change.
-Writes into files are not listed. The command reads all history that is still exact, as `worker
-show` reports it.")]
+Writes are grouped into versions: a new one begins when the file is emptied, or after a pause of
+two seconds (two minutes, once it is an hour old). THIS VERSION is the --at value that gets it
+back. The command reads all history that is still exact, as `worker show` reports it.")]
 pub(super) struct Changes {
     /// The worker
     #[arg(value_name = "JOB/WORKER")]
@@ -43,17 +45,25 @@ struct Row {
     new_path: Option<String>,
     /// The `--at` of the files just before it.
     before: String,
+    /// The `--at` of the version that a write or a rename has made.
+    version: Option<String>,
+    /// Of a version: the time of its last write.
+    until_unix_ms: Option<u64>,
 }
 
 impl Row {
-    fn of((it, at_unix_ms): (NameChange, u64)) -> Self {
+    fn of((it, at_unix_ms): (FileChange, u64)) -> Self {
         let (change, path, new_path) = match (it.from, it.to) {
+            (None, to) if it.written_unix_ms.is_some() => ("written", to.unwrap_or_default(), None),
             (None, to) => ("created", to.unwrap_or_default(), None),
             (Some(from), None) => ("removed", from, None),
             (Some(from), to) => ("renamed", from, to),
         };
         let text = |path: PathBuf| path.display().to_string();
         Self {
+            version: (it.written_unix_ms.is_some() || new_path.is_some())
+                .then(|| When::Position(it.after).to_string()),
+            until_unix_ms: it.written_unix_ms,
             at_unix_ms,
             change,
             path: text(path),
@@ -78,7 +88,7 @@ impl Changes {
             self.path.unwrap_or_default(),
         );
         let progress = Progress::byte_counter(format!("read the history of {worker}"));
-        let (changes, count) = Box::pin(client.name_changes(
+        let (changes, count) = Box::pin(client.file_changes(
             worker,
             (&path, self.limit as usize),
             |bytes| progress.set(bytes),
@@ -98,11 +108,22 @@ impl Changes {
         let columns: &[Column<Row>] = &[
             ("time", |it| moment(it.at_unix_ms)),
             ("just before", |it| format!("--at {}", it.before)),
-            ("change", |it| it.change.into()),
+            ("change", |it| {
+                match it
+                    .until_unix_ms
+                    .map_or(0, |until| until.saturating_sub(it.at_unix_ms) / 1000)
+                {
+                    0..2 => it.change.into(),
+                    seconds => format!("{} for {}", it.change, span(seconds)),
+                }
+            }),
             ("path", |it| {
                 it.new_path
                     .as_ref()
                     .map_or(it.path.clone(), |new| format!("{} -> {new}", it.path))
+            }),
+            ("this version", |it| {
+                or_dash(it.version.as_ref().map(|it| format!("--at {it}")))
             }),
         ];
         context

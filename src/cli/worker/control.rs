@@ -152,7 +152,7 @@ impl Control {
             fields(&[
                 ("worker", it.worker.clone()),
                 ("state", it.state.into()),
-                ("holder", or_dash(it.holder.as_ref())),
+                ("primary", or_dash(it.holder.as_ref())),
             ])
         })?;
         Ok(Exit::Done)

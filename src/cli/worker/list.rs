@@ -8,10 +8,10 @@ use crate::{
         Column, Context, Exit, Failure,
         arguments::{checkpoint_name, worker_name},
         moment, or_dash,
-        output::aligned,
+        output::{aligned, relevant},
         table,
     },
-    domain::{JobName, runner::host_of},
+    domain::{ByteSize, JobName, runner::host_of},
     health::{
         program::{ProgramState, ports},
         words::{listed, span},
@@ -65,7 +65,7 @@ const COLUMNS: &[Column<WorkerRow>] = &[
     ("worker", |row| row.worker.clone()),
     ("epoch", |row| row.epoch.to_string()),
     ("journals", |row| row.journals.to_string()),
-    ("bytes", |row| row.bytes.to_string()),
+    ("size", |row| ByteSize(row.bytes).to_string()),
     ("checkpoint", |row| or_dash(row.newest_checkpoint.as_ref())),
     ("taken over", |row| {
         or_dash(row.taken_over_at_unix_ms.map(moment))
@@ -136,7 +136,11 @@ pub(super) async fn list(
             found.applied_index,
         )?;
     } else {
-        output.show(&(), |()| programs(&rows, now) + &table(&rows, COLUMNS))?;
+        let columns = relevant(
+            COLUMNS,
+            rows.iter().any(|it| it.newest_checkpoint.is_some()),
+        );
+        output.show(&(), |()| programs(&rows, now) + &table(&rows, &columns))?;
         output.say_if_stale(found.stale, found.applied_index);
     }
     Ok(Exit::Done)
@@ -170,10 +174,10 @@ fn programs(rows: &[WorkerRow], now_unix_ms: u64) -> String {
                 &[
                     "program",
                     "state",
-                    "holder",
+                    "primary",
                     "standbys",
                     "ports",
-                    "reaches back",
+                    "retention window",
                 ],
                 cells,
             ) + "\n\n"

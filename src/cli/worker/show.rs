@@ -13,7 +13,10 @@ use crate::{
     console::{Context, Exit, Failure, fields, moment, or_dash},
     domain::{ByteSize, Retention, WorkerRef},
     env::time,
-    health::words::listed,
+    health::{
+        program::{commits, max_sizes},
+        words::listed,
+    },
     pb::{self, TrimCause},
     volume::history::{When, exact_time},
 };
@@ -27,6 +30,10 @@ struct Shown {
     /// `null`: nobody runs it.
     holder: Option<String>,
     standbys: Vec<Standby>,
+    /// The primary first. Hosts of release 0.6.0 are missing.
+    limits: Vec<Limit>,
+    /// `null` if the primary has had none in the last minute.
+    commits: Option<Commits>,
     stopped: Option<Stopped>,
     /// The last time that a host found its copy damaged, and restored it.
     last_repair: Option<Repair>,
@@ -34,6 +41,39 @@ struct Shown {
     repairs: Vec<Repairing>,
     /// `null` for other workers.
     history: Option<History>,
+}
+
+/// A host's `--max-size`.
+#[derive(Debug, Serialize)]
+struct Limit {
+    host: String,
+    max_size_bytes: Option<u64>,
+}
+
+/// The syncs and responses that have waited for the cluster in the last minute.
+#[derive(Debug, Serialize)]
+struct Commits {
+    per_minute: u64,
+    p50_us: u64,
+    p99_us: u64,
+}
+
+fn host_states(lease: &pb::Lease) -> impl Iterator<Item = (&str, pb::HostState)> {
+    let hosts = lease.holder.iter().chain(&lease.standbys);
+    hosts.filter_map(|it| Some((it.host.as_str(), it.state?)))
+}
+
+/// The lines about the program's commits and limits.
+fn load_lines(lease: &pb::Lease, now: u64) -> Vec<(&'static str, String)> {
+    let commits = commits(lease, now).map(|it| format!("{}, {}", it.rate(), it.latencies()));
+    let mut lines = vec![(
+        "commits",
+        commits.unwrap_or("none in the last minute".into()),
+    )];
+    if host_states(lease).any(|(_, it)| it.max_bytes.is_some()) {
+        lines.extend(listed(max_sizes(host_states(lease))).map(|it| ("max-size", it)));
+    }
+    lines
 }
 
 #[derive(Debug, Serialize)]
@@ -158,16 +198,19 @@ impl History {
         let mut lines = vec![
             ("files", ByteSize(self.files_bytes).to_string()),
             (
-                "not folded yet",
+                "not compacted yet",
                 format!("{unfolded} overwritten or removed"),
             ),
             ("old history", kept),
-            ("reaches back to", or_dash(self.reach_unix_ms.map(aged))),
+            (
+                "retention window from",
+                or_dash(self.reach_unix_ms.map(aged)),
+            ),
             ("exact from", or_dash(self.exact_from_unix_ms.map(aged))),
         ];
         lines.extend(self.states.iter().rev().map(|it| {
             (
-                "earlier state",
+                "snapshot",
                 format!("{}, --at {}", aged(it.at_unix_ms), it.position),
             )
         }));
@@ -223,7 +266,18 @@ pub(super) async fn show(context: &Context, worker: &WorkerRef) -> Result<Exit, 
     let history = stat
         .history
         .map(|it| History::of(it, past.timeline.unwrap_or_default(), row.bytes));
+    let load = load_lines(&lease, now);
+    let limit = |(host, it): (&str, pb::HostState)| Limit {
+        host: host.into(),
+        max_size_bytes: it.max_bytes,
+    };
     let shown = Shown {
+        limits: host_states(&lease).map(limit).collect(),
+        commits: commits(&lease, now).map(|it| Commits {
+            per_minute: it.per_minute,
+            p50_us: it.p50_us,
+            p99_us: it.p99_us,
+        }),
         standbys: row
             .program
             .iter()
@@ -256,13 +310,13 @@ pub(super) async fn show(context: &Context, worker: &WorkerRef) -> Result<Exit, 
                 damage: it.repaired,
             }),
     };
-    context
-        .output
-        .show(&shown, |shown| text(shown, &silent.unwrap_or_default()))?;
+    context.output.show(&shown, |shown| {
+        text(shown, &silent.unwrap_or_default(), load)
+    })?;
     Ok(Exit::Done)
 }
 
-fn text(shown: &Shown, silent: &str) -> String {
+fn text(shown: &Shown, silent: &str, load: Vec<(&'static str, String)>) -> String {
     let row = &shown.row;
     let mut lines = vec![
         ("worker", row.worker.clone()),
@@ -283,24 +337,25 @@ fn text(shown: &Shown, silent: &str) -> String {
             .iter()
             .map(|it| format!("{}, {}", it.host, it.state()));
         let standbys = standbys.reduce(|all, next| format!("{all}; {next}"));
-        lines.push(("holder", or_dash(shown.holder.as_ref()) + silent));
+        lines.push(("primary", or_dash(shown.holder.as_ref()) + silent));
         lines.push(("standbys", or_dash(standbys)));
         lines.extend(listed(&program.ports).map(|it| ("ports", it)));
+        lines.extend(load);
         lines.extend(shown.repairs.iter().map(|it| {
             (
-                "repair",
+                "resync",
                 format!("{}, {} left", it.host, ByteSize(it.left_bytes)),
             )
         }));
         lines.extend(shown.last_repair.iter().map(|it| {
             (
-                "last repair",
+                "last resync",
                 format!("{} on {}: {}", moment(it.at_unix_ms), it.host, it.damage),
             )
         }));
     } else {
         lines.push(("journals", row.journals.to_string()));
-        lines.push(("checkpoint", or_dash(row.newest_checkpoint.as_ref())));
+        lines.extend(row.newest_checkpoint.clone().map(|it| ("checkpoint", it)));
     }
     lines.push(("size", format!("{} on each server", ByteSize(row.bytes))));
     lines.extend(shown.history.iter().flat_map(History::lines));

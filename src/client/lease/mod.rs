@@ -13,7 +13,7 @@ mod silence;
 mod simulated;
 mod watch;
 
-pub(crate) use renewal::{Claim, LEASE_MIN, RENEW_EVERY, RenewalFailure, Tenure};
+pub(crate) use renewal::{Claim, DescribesHost, LEASE_MIN, RENEW_EVERY, RenewalFailure, Tenure};
 pub(crate) use silence::HolderSilence;
 pub use silence::Silences;
 pub(crate) use watch::WorkerWatch;

@@ -1,6 +1,6 @@
 //! Renews a lease, and knows until when it is valid.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::sync::watch;
@@ -58,6 +58,12 @@ pub(crate) struct Claim {
     pub(crate) lease: Option<Duration>,
     /// How long `--kill-command` may take. Other hosts are told of a lease that is longer by this.
     pub(crate) grace: Duration,
+    pub(crate) host: Option<Arc<dyn DescribesHost>>,
+}
+
+/// Gives what a runner says of itself with each change of the lease.
+pub(crate) trait DescribesHost: std::fmt::Debug + Send + Sync {
+    fn describe(&self) -> pb::HostState;
 }
 
 /// Why a renewal has failed, or was not sent.
@@ -188,6 +194,14 @@ impl Claim {
             runner,
             lease,
             grace,
+            host: None,
+        }
+    }
+
+    fn described_runner(&self) -> pb::Runner {
+        pb::Runner {
+            state: self.host.as_ref().map(|it| it.describe()),
+            ..self.runner.clone()
         }
     }
 
@@ -199,7 +213,7 @@ impl Claim {
         self.client
             .change_lease(
                 &self.worker,
-                &self.runner,
+                &self.described_runner(),
                 (action, epoch),
                 self.client.options().timeout,
             )
@@ -291,7 +305,7 @@ impl Claim {
         let (client, worker, runner) = (
             self.client.clone(),
             self.worker.clone(),
-            self.runner.clone(),
+            self.described_runner(),
         );
         async move {
             let renewed =

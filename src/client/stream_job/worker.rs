@@ -192,6 +192,20 @@ impl JobWorker {
         Ok(())
     }
 
+    /// Tells the cluster that this worker ends on purpose. Otherwise `dos-cluster status` warns once
+    /// all workers of the job are gone. It makes no checkpoint, and the job can be resumed as ever.
+    ///
+    /// The future does nothing until it is awaited, and may outlive the worker.
+    ///
+    /// # Errors
+    /// As any call.
+    pub fn finish(&self) -> impl Future<Output = Result<(), ClientError>> + Send + use<> {
+        let Attempt {
+            job, worker, epoch, ..
+        } = self.attempt.clone();
+        async move { job.client.note_finished(&worker, epoch).await }
+    }
+
     /// Fails if this process may no longer act as the worker. Call it while waiting for a peer.
     ///
     /// # Errors

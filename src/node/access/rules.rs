@@ -99,6 +99,7 @@ rules! {
     "Checkpoints/AwaitLine" => View, |r: AwaitLineRequest| job(&r.job, None);
 
     "Jobs/List" | "Jobs/Scan" => View, |r: ListJobsRequest, own| job(&r.job, own);
+    "Jobs/Events" => View, |r: ListEventsRequest, own| job(&r.job, own);
     "Jobs/Stat" => View, |r: JobDetailsRequest| job(&r.job, None);
     "Jobs/RollBack" => Write audited, |r: RollBackRequest| Object { is_routine: r.dry_run, ..job(&r.job, None) };
     "Jobs/JoinRollback" => Write audited, |r: JoinRollback| worker(r.worker.as_ref()?);

@@ -68,7 +68,7 @@ pub(crate) enum BackupError {
     )]
     PartlyRewound(JobName),
     /// There is not enough space.
-    #[error("{} has {free} bytes free, but {needed} are needed", path.display())]
+    #[error("{} has {} free, but {} are needed", path.display(), crate::domain::ByteSize(*free), crate::domain::ByteSize(*needed))]
     NoSpace {
         /// The directory.
         path: PathBuf,

@@ -12,6 +12,7 @@
 
 mod growth;
 mod reserve;
+mod usage;
 mod volume;
 
 use std::{
@@ -21,17 +22,18 @@ use std::{
     time::Duration,
 };
 
+use usage::Usage;
 use volume::{Volume, exceeds_quota};
 
 use super::tasks::disk_space::LargestJob;
 use crate::{
     domain::ByteSize,
     env::{fs, sync::Mutex, time::Instant},
-    pb::{DiskBand, DiskRoom, DiskShortage},
+    pb::{DiskBand, DiskParts, DiskRoom, DiskShortage},
     storage::identity::parts,
 };
 
-/// How often the data directory is measured: while there is plenty of room, and else.
+/// How often the data directory is measured. While there is plenty of room, that may take a thousandth of the time.
 const MEASURE_EVERY: Duration = Duration::from_mins(1);
 const MEASURE_SOON: Duration = Duration::from_secs(5);
 
@@ -109,14 +111,15 @@ pub(super) struct Disk {
     /// Apart from `known`, which stays locked while the disk hangs.
     shortage: Mutex<String>,
     largest_job: Mutex<Option<LargestJob>>,
+    usage: Mutex<Usage>,
 }
 
 #[derive(Debug)]
 struct Known {
     reported: (DiskBand, DiskShortage),
     volumes: Vec<Volume>,
-    used_bytes: u64,
-    measured_at: Option<Instant>,
+    /// When the data directory was last measured, and how long that took.
+    measured: Option<(Instant, Duration)>,
 }
 
 impl Disk {
@@ -138,11 +141,11 @@ impl Disk {
             known: Mutex::new(Known {
                 reported: (DiskBand::Roomy, DiskShortage::Unspecified),
                 volumes,
-                used_bytes: 0,
-                measured_at: None,
+                measured: None,
             }),
             shortage: Mutex::default(),
             largest_job: Mutex::default(),
+            usage: Mutex::default(),
         };
         if let Err(error) = this.look() {
             tracing::warn!(dir = %dir.display(), %error, "cannot see how much room the disk has");
@@ -161,13 +164,14 @@ impl Disk {
 
     /// What the data directory takes just now. Blocks while the disk does.
     pub(super) fn measure(&self) -> io::Result<u64> {
-        let linked = parts::of(&self.dir)
-            .into_iter()
-            .filter(|part| fs::read_link(part).is_ok());
-        linked
-            .chain([self.dir.clone()])
-            .map(|dir| fs::taken_by_all(&dir))
-            .sum()
+        let usage = Usage::measure(&self.dir)?;
+        *self.usage.lock() = usage;
+        Ok(usage.bytes())
+    }
+
+    /// What took that space when it was last measured, if the jobs have so many bytes.
+    pub(super) fn parts(&self, jobs_bytes: u64) -> DiskParts {
+        self.usage.lock().with_jobs(jobs_bytes)
     }
 
     /// What the disk is short of, and where; empty when that is free space in the data directory, or nothing.
@@ -209,7 +213,7 @@ impl Disk {
     /// Looks how much room there is; sets the reserve aside, or gives it back. Blocks while the disk does.
     pub(super) fn look(&self) -> io::Result<DiskRoom> {
         let mut known = self.known.lock();
-        let (quota_hit, is_start) = (fs::take_quota_hit(), known.measured_at.is_none());
+        let (quota_hit, is_start) = (fs::take_quota_hit(), known.measured.is_none());
         let mut found = Vec::new();
         for volume in &mut known.volumes {
             let quota_hit = quota_hit || is_start && exceeds_quota(&volume.dir, 0);
@@ -231,21 +235,18 @@ impl Disk {
         } else {
             format!("{why} in {}", dir.display())
         };
-        let measure_every = if band == DiskBand::Roomy {
-            MEASURE_EVERY
-        } else {
-            MEASURE_SOON
+        let pause = |took: Duration| match band {
+            DiskBand::Roomy => (took * 1000).clamp(MEASURE_SOON, MEASURE_EVERY),
+            _ => MEASURE_SOON,
         };
-        if known
-            .measured_at
-            .is_none_or(|at| at.elapsed() >= measure_every)
-        {
+        if (known.measured).is_none_or(|(at, took)| at.elapsed() >= pause(took)) {
+            let began = Instant::now();
             // The bands must not depend on a figure that is only shown.
-            known.used_bytes = self.measure().unwrap_or(known.used_bytes);
-            known.measured_at = Some(Instant::now());
+            self.measure().ok();
+            known.measured = Some((Instant::now(), began.elapsed()));
         }
         Ok(DiskRoom {
-            used_bytes: known.used_bytes,
+            used_bytes: self.usage.lock().bytes(),
             ..room
         })
     }

@@ -359,7 +359,9 @@ impl Run {
                 Content::IsMissing(_) => drop(files.remove(&part.path)),
                 Content::Data(data) => file[at..][..data.len()].copy_from_slice(&data),
                 Content::Zeros(bytes) => file[at..][..size(bytes)].fill(0),
-                Content::Hash(_) | Content::Record(_) => panic!("that was not asked for"),
+                Content::Hash(_) | Content::Record(_) | Content::Written(_) => {
+                    panic!("that was not asked for")
+                }
             }
         }
         assert!(files == wanted, "the repaired files differ");

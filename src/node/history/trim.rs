@@ -32,9 +32,14 @@ const MEMBER_WITHIN: Duration = Duration::from_millis(500);
 /// How long readers may keep a history beyond its bound before that is a problem.
 const READERS_FOR: Duration = Duration::from_secs(60);
 const MAKE_AGAIN_AFTER: Duration = Duration::from_secs(60);
+/// How long a new leader's archive may take to say what it still needs.
+const ARCHIVE_WITHIN: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 struct Trimmer {
+    /// The first round as the leader, and whether the archive has caught up or failed since.
+    began: Option<Instant>,
+    has_heard_archive: bool,
     /// The rounds of the last [`FREED_WITHIN`], the oldest first.
     rounds: VecDeque<Round>,
     thinned_at: Option<Instant>,
@@ -147,7 +152,10 @@ impl States {
 
 impl Trimmer {
     async fn round(&mut self, keeper: &Keeper) {
-        let now = keeper.group().time_reached();
+        let now = match self.awaits_archive(keeper) {
+            true => 0,
+            false => keeper.group().time_reached(),
+        };
         let thins = self.thinned_at.is_none_or(|at| at.elapsed() >= THIN_EVERY);
         if thins {
             self.thinned_at = Some(Instant::now());
@@ -211,6 +219,17 @@ impl Trimmer {
             round.dropped_bytes += before.saturating_sub(bytes());
         }
         self.rounds.push_back(round);
+    }
+
+    /// Whether nothing may expire yet. After a long shutdown, even the last changes before it are old, and the archive may lack them.
+    fn awaits_archive(&mut self, keeper: &Keeper) -> bool {
+        let stat = keeper.context.archive.lock();
+        let uploads = stat.as_ref().and_then(|it| it.uploads.as_ref());
+        self.has_heard_archive |=
+            uploads.is_some_and(|it| it.behind_workers == 0 || !it.problem.is_empty());
+        keeper.context.config.archive.is_some()
+            && !self.has_heard_archive
+            && self.began.get_or_insert_with(Instant::now).elapsed() < ARCHIVE_WITHIN
     }
 
     fn plan(&mut self, keeper: &Keeper, id: JournalId, mut facts: Facts) -> Option<Plan> {

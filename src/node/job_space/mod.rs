@@ -122,6 +122,13 @@ impl Budgets {
             .is_some_and(|it| it.space.is_tight())
     }
 
+    /// The jobs whose appends wait.
+    pub(super) fn stopped(&self) -> Vec<(JobName, JobSpace)> {
+        let all = self.jobs.lock();
+        let found = all.iter().filter(|(_, it)| it.space.is_stopped());
+        found.map(|(job, it)| (job.clone(), it.space)).collect()
+    }
+
     /// The jobs that may have to lose old history. Even records that only a bookmark needs can go,
     /// because a whole state takes their place.
     pub(super) fn with_excess(&self) -> Vec<JobName> {

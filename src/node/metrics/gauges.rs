@@ -64,6 +64,7 @@ pub(super) async fn register(context: &NodeContext, scrape: &mut Scrape) {
     let all = overview::jobs(context, |_, _| ()).await;
     jobs(&all, scrape);
     job_space(&all, scrape);
+    job_outages(&all, scrape);
 }
 
 fn raft(status: &pb::StatusResponse, scrape: &mut Scrape) {
@@ -381,6 +382,37 @@ fn job_space(jobs: &[JobSummary], scrape: &mut Scrape) {
                 let most = metric.get_or_create(&label);
                 most.set(most.get().max(percent));
             }
+        }
+    }
+}
+
+fn job_outages(jobs: &[JobSummary], scrape: &mut Scrape) {
+    let down = scrape.labelled(
+        "job_workers_down",
+        "1 if no worker of a library's job has run for worker_late_after, although it is neither stopped nor finished",
+    );
+    let blocked = scrape.labelled(
+        "job_blocked_programs",
+        "Workers of `run` whose gate holds all responses back, because the cluster has no room for their writes",
+    );
+    let tight = scrape.labelled(
+        "job_programs_near_max_size",
+        "Workers of `run` whose files take 80 % of their --max-size, or whose writes fail at it",
+    );
+    let differing = scrape.labelled(
+        "job_differing_max_sizes",
+        "Workers of `run` whose hosts have different values of --max-size",
+    );
+    for (label, job) in with_labels(jobs) {
+        down.get_or_create(&label)
+            .inc_by(job.down_ms.is_some().into());
+        for (family, first) in [
+            (&blocked, &job.blocked),
+            (&tight, &job.tight),
+            (&differing, &job.differing_limits),
+        ] {
+            let workers = first.as_ref().map_or(0, |first| first.workers);
+            family.get_or_create(&label).inc_by(workers);
         }
     }
 }

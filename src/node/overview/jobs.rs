@@ -2,6 +2,7 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
+use super::room::Room;
 use crate::{
     codec::wire::worker_to_pb,
     domain::{CheckpointId, JobName, WorkerName},
@@ -57,6 +58,7 @@ pub(in crate::node) struct WorkerSummary<'a> {
     rolling_back: Option<u64>,
     /// The holder, if its program uses none of the files.
     unused: Option<String>,
+    pub(in crate::node) room: Room,
 }
 
 impl<'a> WorkerSummary<'a> {
@@ -110,6 +112,8 @@ impl<'a> WorkerSummary<'a> {
             unused: holder
                 .filter(|_| lease.is_some_and(|it| it.has_unused_files(worker.epoch)))
                 .map(|it| it.host.clone()),
+            room: (lease.filter(|_| holder.is_some()))
+                .map_or_else(Room::default, |it| Room::of(it, now)),
             newest: worker.newest_checkpoint().map(aged),
             line: line
                 .and_then(|line| worker.checkpoints.get(&line.id))
@@ -159,6 +163,12 @@ pub(in crate::node) struct JobSummary {
     pub(super) rolling_back: Option<pb::WorkerProblemStat>,
     pub(super) unused: Option<pb::WorkerProblemStat>,
     pub(super) short: Option<pb::WorkerProblemStat>,
+    pub(in crate::node) blocked: Option<pb::WorkerProblemStat>,
+    pub(in crate::node) tight: Option<pb::WorkerProblemStat>,
+    pub(in crate::node) differing_limits: Option<pb::WorkerProblemStat>,
+    /// For how many milliseconds all its workers have been gone, if that is too long.
+    pub(in crate::node) down_ms: Option<u64>,
+    pub(in crate::node) has_checkpoints: bool,
     /// The largest workers with bookmarks, and their bytes.
     pub(super) bookmarks: Vec<(u64, pb::WorkerProblemStat)>,
     /// For each savepoint, the bytes that it keeps from being compacted or pruned.
@@ -166,8 +176,15 @@ pub(in crate::node) struct JobSummary {
 }
 
 impl JobSummary {
-    fn new(state: &State, name: JobName) -> Self {
+    fn new(state: &State, name: JobName, now: u64) -> Self {
+        let down = state.ongoing((name.as_str(), ""), |it| it == pb::EventKind::WorkersDown);
+        let down = down.filter(|_| state.has_lost_all_workers(&name));
         Self {
+            down_ms: down.map(|it| now.saturating_sub(it.unix_ms)),
+            has_checkpoints: state.has_checkpoints(&name),
+            blocked: None,
+            tight: None,
+            differing_limits: None,
             space: state.empty_job_space(&name),
             name,
             workers: 0,
@@ -235,6 +252,9 @@ impl JobSummary {
                 summary.rolling_back.map(|it| it.to_string()),
             ),
             (&mut self.unused, summary.unused.clone()),
+            (&mut self.blocked, summary.room.blocked.clone()),
+            (&mut self.tight, summary.room.tight.clone()),
+            (&mut self.differing_limits, summary.room.differing.clone()),
             (
                 &mut self.lost_standby,
                 summary.has_lost_standby.then(String::new),
@@ -270,7 +290,7 @@ pub(in crate::node) async fn jobs(
     all_workers::for_each(active.router.group().view(), |state, worker| {
         let summary = WorkerSummary::of(context, state, worker, now);
         let job = jobs.pop_if(|job| job.name == worker.name.job);
-        let mut job = job.unwrap_or_else(|| JobSummary::new(state, worker.name.job.clone()));
+        let mut job = job.unwrap_or_else(|| JobSummary::new(state, worker.name.job.clone(), now));
         job.add(worker, &summary);
         job.space.add(state, worker);
         for (name, bytes) in state.held_by_savepoints(worker) {
@@ -309,6 +329,25 @@ pub(super) fn large_savepoints(jobs: &[JobSummary]) -> Vec<pb::LargeSavepointSta
     found
 }
 
+/// The jobs whose workers are all gone, those that have been so longest first.
+pub(super) fn down(jobs: &[JobSummary]) -> Vec<pb::OverdueStat> {
+    let found = jobs.iter().filter_map(|job| {
+        Some(pb::OverdueStat {
+            job: job.name.to_string(),
+            workers: job.workers,
+            worker: String::new(),
+            for_ms: job.down_ms?,
+        })
+    });
+    longest(found.collect())
+}
+
+fn longest(mut found: Vec<pb::OverdueStat>) -> Vec<pb::OverdueStat> {
+    found.sort_by_key(|job| Reverse(job.for_ms));
+    found.truncate(JOBS_NAMED_MAX);
+    found
+}
+
 /// The jobs that have had a kind of problem longest.
 pub(super) fn overdue(
     jobs: &[JobSummary],
@@ -323,8 +362,5 @@ pub(super) fn overdue(
             for_ms: *for_ms,
         })
     });
-    let mut found: Vec<_> = found.collect();
-    found.sort_by_key(|job| Reverse(job.for_ms));
-    found.truncate(JOBS_NAMED_MAX);
-    found
+    longest(found.collect())
 }

@@ -1,6 +1,7 @@
 //! What a node says of itself and of its copy of the state: for `Cluster.Status`, the status page and the metrics.
 
 mod jobs;
+mod room;
 
 use std::{sync::atomic::Ordering, time::Duration};
 
@@ -89,6 +90,11 @@ pub(super) fn detailed_status(context: &NodeContext, jobs: &[JobSummary]) -> pb:
     status.differing_hosts = named(|job| job.differing.clone());
     status.unfinished_rollbacks = named(|job| job.rolling_back.clone());
     status.failing_programs = named(|job| job.failing.clone());
+    status.blocked_programs = named(|job| job.blocked.clone());
+    status.tight_programs = named(|job| job.tight.clone());
+    status.differing_limits = named(|job| job.differing_limits.clone());
+    status.down_jobs = jobs::down(jobs);
+    status.disk_parts = Some(context.disk.parts(jobs.iter().map(|job| job.bytes).sum()));
     context.metrics.appends().describe(&mut status);
     status
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
 use super::{
-    job_changes,
+    events, job_changes,
     lists::{List, Parts, Scope},
     propose::{decide, propose},
     reads::{self},
@@ -80,6 +80,7 @@ fn begin(state: &State, worker: &Worker) -> pb::JobStat {
         max_bytes: state.max_bytes(Some(name)),
         archives_run_only: state.recovery(name).archives_run_only,
         is_independent: state.recovery(name).is_independent,
+        has_checkpoints: state.has_checkpoints(name),
         stop: state
             .recovery(name)
             .stop
@@ -164,11 +165,19 @@ impl pb::jobs_server::Jobs for Jobs {
                     | Step::Independent(_)
                     | Step::Stopped(_)
                     | Step::ResumesItself(_)
+                    | Step::Finished(_)
             )
         };
         job_changes::change(&self.context, request, takes)
             .await
             .map(Response::new)
+    }
+
+    async fn events(
+        &self,
+        request: Request<pb::ListEventsRequest>,
+    ) -> Result<Response<pb::ListEventsResponse>, Status> {
+        Ok(Response::new(events::list(&self.context, request).await?))
     }
 
     async fn administer(

@@ -6,6 +6,7 @@ mod checkpoints;
 mod cluster;
 mod convert;
 mod endpoints;
+mod events;
 mod forward;
 mod job_changes;
 mod job_watch;

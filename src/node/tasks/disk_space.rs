@@ -164,7 +164,7 @@ impl Watch {
             if let Some(to) = to {
                 tracing::warn!(%to, "the disk of this node is full; handing leadership over");
                 self.handed_over_at = Some(Instant::now());
-                let _ = group.transfer_leader(to).await; // fails only when Raft has stopped
+                let _ = group.transfer_leader(to, "its disk is full").await; // fails only when Raft has stopped
             }
         }
         false

@@ -3,6 +3,7 @@
 pub(super) mod all_workers;
 pub(super) mod cluster_version;
 pub(super) mod disk_space;
+mod events;
 mod journal_check;
 mod journal_repair;
 mod log_check;
@@ -28,6 +29,7 @@ pub(super) fn start(context: &Arc<NodeContext>, active: &Arc<ActiveNode>) {
     super::history::start(context, active);
     super::job_space::start(context, active);
     membership_log::start(active.router.group());
+    events::start(context.clone(), active.clone());
     writer_expiry::start(context.clone(), active.clone());
     stalls::start(context.clone(), active.clone());
     placement::start(context.clone(), active.clone());

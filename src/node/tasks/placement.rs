@@ -104,7 +104,8 @@ pub(super) fn start(context: Arc<NodeContext>, active: Arc<ActiveNode>) {
                         "most commits come from the host of {to}; handing leadership over"
                     );
                     group.keep_leader_for(placement.note_move());
-                    if let Err(error) = members::hand_to(group, to).await {
+                    let why = "most commits come from the host of the new leader";
+                    if let Err(error) = members::hand_to(group, to, why).await {
                         tracing::info!(%error, "leadership was not handed over");
                     }
                 }

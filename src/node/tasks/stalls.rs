@@ -99,7 +99,11 @@ pub(super) fn start(context: Arc<NodeContext>, active: Arc<ActiveNode>) {
             let to = successor(group, &status, stalled_looks >= STALLED_LOOKS);
             if let Some(to) = to.or_else(|| replication.successor(group, &status)) {
                 group.keep_leader_for(members::STAY);
-                if group.transfer_leader(to).await.is_err() {
+                if group
+                    .transfer_leader(to, "its disk or its network has stalled")
+                    .await
+                    .is_err()
+                {
                     return;
                 }
             }

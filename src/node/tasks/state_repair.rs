@@ -42,7 +42,7 @@ pub(super) fn start(context: Arc<NodeContext>, active: Arc<ActiveNode>) {
             let status = group.status();
             if status.role == Role::Leader {
                 if let Some(to) = members::best_voter(&status, |it| others.healthy.contains(&it)) {
-                    let _ = group.transfer_leader(to).await; // fails only when Raft has stopped
+                    let _ = group.transfer_leader(to, "its state is corrupt").await; // fails only when Raft has stopped
                 }
                 continue;
             }

@@ -27,8 +27,7 @@ pub struct ChangeJob {
 
 /// The effect of a step that has passed all checks.
 enum Plan {
-    /// With the worker that asks for it.
-    RollBack(Rollback, Option<String>),
+    RollBack(Rollback, pb::RollbackTarget),
     Add(Savepoint),
     Remove(Savepoint),
     Stop(JobRewind),
@@ -37,6 +36,7 @@ enum Plan {
     Independent(bool),
     Stopped(bool),
     ResumesItself(bool),
+    Finished(pb::FinishedWorker),
     Retire,
 }
 
@@ -61,10 +61,15 @@ impl State {
 
         match plan {
             None => {}
-            Some(Plan::Retire) => self.retire_job(job, by, changes),
-            Some(Plan::RollBack(plan, asker)) => {
-                self.roll_back_job(job, (plan, asker.as_deref()), by, changes)
+            Some(Plan::Retire) => {
+                self.list_removal(job, None, by, changes);
+                self.retire_job(job, by, changes);
             }
+            Some(Plan::RollBack(plan, target)) => {
+                self.list_rollback(job, (&plan, &target), by, changes);
+                self.roll_back_job(job, (plan, target.worker.as_deref()), by, changes);
+            }
+            Some(Plan::Finished(worker)) => self.note_finished(job, worker, changes),
             Some(Plan::Add(new)) => self.add_savepoint(job, new, changes),
             Some(Plan::Remove(old)) => self.remove_savepoint(job, &old, changes),
             Some(Plan::Stop(rewind)) => self.control_programs(job, (rewind, true), by, changes)?,
@@ -98,7 +103,7 @@ impl State {
             Step::RollBack(target) => {
                 let plan = self.plan_rollback(job, target)?;
                 self.check_rollback(job, &plan, target.consent.unwrap_or_default().into())?;
-                Some(Plan::RollBack(plan, target.worker.clone()))
+                Some(Plan::RollBack(plan, target.clone()))
             }
             Step::AddSavepoint(name) => self
                 .plan_savepoint(job, name, (*id, it.at_unix_ms))?
@@ -131,6 +136,7 @@ impl State {
                 Some(Plan::Stopped(*is))
             }
             Step::ResumesItself(does) => Some(Plan::ResumesItself(*does)),
+            Step::Finished(worker) => Some(Plan::Finished(worker.clone())),
             Step::ArchiveRunOnly(only) => Some(Plan::ArchiveRunOnly(*only)),
         })
     }

@@ -53,9 +53,13 @@ impl State {
         worker.fence(change.epoch.unwrap_or(epoch))?;
         let mut holds = false;
         if let Some(mut lease) = self.lease_or_new(worker, is_first) {
+            let before = lease.holder.clone();
             holds = change.apply_to(&mut lease, log_index, self.version());
             self.put_lease(id, lease);
             changes.push(StoreChange::Worker(id));
+            let is_seized = matches!(change.action, Action::Seize(_));
+            let now = change.runner.seen_unix_ms;
+            self.list_lease_change(id, before.as_ref(), (is_seized, now), changes);
         }
         Ok((epoch, holds))
     }
@@ -106,6 +110,10 @@ impl ChangeLease {
             caught_up: self.runner.caught_up && !is_outdated,
             // Members of 0.6.0 do not store it, and all members must have the same state.
             sends_consent: self.runner.sends_consent && version >= ClusterVersion::CONSENT,
+            state: self
+                .runner
+                .state
+                .filter(|_| version >= ClusterVersion::EVENTS),
             ..self.runner.clone()
         };
         let holder = lease.holder.as_ref();

@@ -42,6 +42,7 @@ impl State {
                 copies.failure = None;
             }
             changes.push(StoreChange::Worker(id));
+            self.list_control(id, &last, changes);
             if !it.stopped {
                 self.note_started(&it.worker.job, it.at_unix_ms, changes);
             }

@@ -72,6 +72,8 @@ impl State {
         if fence.abandons_later {
             self.abandon_later_changes(&restored, changes);
         }
+        let (kind, cause) = (pb::EventKind::ClusterRestore, pb::EventCause::Requested);
+        self.add_event(pb::Event::new(kind, cause, fence.at_unix_ms), changes);
         Outcome::Recorded
     }
 

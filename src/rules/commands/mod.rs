@@ -31,6 +31,7 @@ mod prune_journal;
 mod raise_version;
 mod record_backup;
 mod record_deploy;
+mod record_event;
 mod remove_worker;
 mod report_copy;
 mod report_repair;
@@ -74,12 +75,14 @@ pub(crate) use prune_journal::PruneJournal;
 pub(crate) use raise_version::RaiseVersion;
 pub(crate) use record_backup::RecordBackup;
 pub(crate) use record_deploy::RecordDeploy;
+pub(crate) use record_event::RecordEvent;
 pub(crate) use remove_worker::RemoveWorker;
 pub(crate) use report_copy::ReportCopy;
 pub(crate) use report_repair::ReportRepair;
 pub(crate) use report_usage::ReportUsage;
 pub(crate) use revoke_certificate::RevokeCertificate;
 pub(crate) use set_endpoint::SetEndpoint;
+pub(in crate::rules) use set_endpoint::bounded;
 pub(crate) use set_keep_bytes::SetKeepBytes;
 pub(crate) use set_retention::SetRetention;
 pub(crate) use takeover::Takeover;
@@ -117,6 +120,8 @@ macro_rules! commands {
             pub fn since(&self) -> ClusterVersion {
                 match self {
                     Self::ChangeJob(ChangeJob { step: Step::Independent(_) | Step::Stopped(_) | Step::ResumesItself(_), .. }) => ClusterVersion::CONSENT,
+                    Self::ChangeJob(ChangeJob { step: Step::Finished(_), .. })
+                    | Self::ReportCopy(ReportCopy { report: pb::report_copy::Report::Freeze(_), .. }) => ClusterVersion::EVENTS,
                     $(Self::$variant(_) => ClusterVersion::$version,)*
                     Self::AllocateNode => ClusterVersion::FIRST,
                 }
@@ -164,7 +169,7 @@ commands! { |state, log_index, it, changes|
     /// Makes a checkpoint durable.
     CommitCheckpoint(CommitCheckpoint) since FIRST => state.commit_checkpoint(log_index, it, changes);
     /// Raises a worker's epoch and fixes its restore point.
-    Takeover(Takeover) since FIRST => state.take_over(log_index, it, changes);
+    Takeover(Takeover) since FIRST => state.take_over_on_request(log_index, it, changes);
     /// Cuts off the end of a journal.
     Truncate(Truncate) since FIRST => state.truncate(it, changes);
     /// Removes a journal.
@@ -231,6 +236,8 @@ commands! { |state, log_index, it, changes|
     HoldBackJob(HoldBackJob) since JOB_LIMITS => state.hold_back_job(it, changes);
     /// Frees the released beginnings of raw journals.
     FreeReleased(FreeReleased) since CONSENT => Ok(state.free_released(it, changes));
+    /// Lists an event that no other command shows.
+    RecordEvent(RecordEvent) since EVENTS => Ok(state.record_event(it, changes));
 }
 
 impl Command {

@@ -47,6 +47,7 @@ impl State {
             return Ok(Outcome::Recorded);
         }
 
+        let before = lease.clone();
         let record = lease
             .deploys
             .get_or_insert_default()
@@ -61,6 +62,9 @@ impl State {
         changes.push(StoreChange::Worker(id));
         if let Some(name) = bookmark {
             self.add_deploy_bookmark(it, name, &needed, changes);
+        }
+        if !matches!(it.step, Step::Adopt(_)) {
+            self.list_deploy(id, &before, it.at_unix_ms, changes);
         }
         Ok(Outcome::Recorded)
     }

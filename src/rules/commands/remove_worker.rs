@@ -34,17 +34,20 @@ impl State {
         if let Some(expected) = remove.expected_epoch {
             worker.fence(expected)?;
         }
-        let id = worker.id;
+        let (id, is_in_roster) = (worker.id, worker.is_in_roster());
+        let by = TakeoverInfo {
+            by: bounded(&remove.by),
+            at_unix_ms: remove.at_unix_ms,
+            log_index,
+        };
+        if is_in_roster {
+            self.list_removal(&remove.worker.job, Some(&remove.worker), &by, changes);
+        }
         if remove.at_once {
             self.drop_worker(id, changes);
             return Ok(Outcome::WorkerRemoved { kept_until: None });
         }
-        if worker.is_in_roster() {
-            let by = TakeoverInfo {
-                by: bounded(&remove.by),
-                at_unix_ms: remove.at_unix_ms,
-                log_index,
-            };
+        if is_in_roster {
             self.retire(id, by, changes);
         }
         let since = self.workers[&id].retired_at_unix_ms;

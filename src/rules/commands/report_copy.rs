@@ -40,10 +40,13 @@ impl State {
         let worker = self.worker(&report.worker)?;
         let (id, epoch) = (worker.id, worker.epoch.0);
         if let Some(mut lease) = self.lease_or_new(worker, is_offer) {
+            let before = lease.clone();
             report.apply_to(&mut lease, self.version());
             lease.record_report(&report.report, epoch, report.at_unix_ms);
             self.put_lease(id, lease);
             changes.push(StoreChange::Worker(id));
+            let news = (&report.report, report.host.as_str(), report.at_unix_ms);
+            self.list_report(id, &before, news, changes);
         }
         Ok(Outcome::Recorded)
     }
@@ -75,6 +78,7 @@ impl ReportCopy {
                 note_program(copies, program, version)
             }
             Report::Program(_) => {}
+            Report::Freeze(freeze) => lease.freeze = freeze.id,
             Report::Failed(failure) => {
                 let last = copies.failure.clone().unwrap_or_default();
                 if failure.epoch > last.epoch {

@@ -80,7 +80,7 @@ impl State {
 }
 
 /// Cuts free text to the length that is kept.
-pub(super) fn bounded(by: &str) -> String {
+pub(in crate::rules) fn bounded(by: &str) -> String {
     by[..by.floor_char_boundary(NAME_BYTES_MAX)].to_owned()
 }
 

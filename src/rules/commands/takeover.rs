@@ -37,6 +37,20 @@ pub struct Takeover {
 }
 
 impl State {
+    pub(super) fn take_over_on_request(
+        &mut self,
+        log_index: u64,
+        takeover: &Takeover,
+        changes: &mut Vec<StoreChange>,
+    ) -> Result<Outcome, Rejected> {
+        let is_news = self.is_takeover_news(takeover);
+        let outcome = self.take_over(log_index, takeover, changes)?;
+        if let (true, Outcome::TakenOver(taken)) = (is_news, &outcome) {
+            self.list_takeover(takeover, taken.checkpoint, changes);
+        }
+        Ok(outcome)
+    }
+
     pub(in crate::rules) fn take_over(
         &mut self,
         log_index: u64,

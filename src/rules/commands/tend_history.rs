@@ -302,7 +302,9 @@ impl State {
         self.fence_worker(owner, by, changes);
         let epoch = self.workers[&owner].epoch.0;
         let undo = format!("{UNDO}{epoch}");
+        let lease = self.lease(owner).cloned().unwrap_or_default();
         self.record_rewind(owner, (rewind.id, &undo), changes);
+        self.list_rewind(owner, &lease, rewind.to_unix_ms, changes);
         let history = self.history_mut(id, changes);
         let mark = history.marks.add(unix_ms, tail);
         history.size = pb::FilesSize {

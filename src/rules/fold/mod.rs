@@ -38,7 +38,7 @@ use bytes::Bytes;
 pub(crate) use self::tests::fold_whole;
 pub(crate) use self::{
     choice::{Choice, Purpose, Rules, Urgency},
-    excerpt::Excerpt,
+    excerpt::{Excerpt, Writes},
     extract::Extract,
     patch::Patch,
     usage::{Count, Usage},

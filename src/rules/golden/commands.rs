@@ -164,6 +164,7 @@ pub(super) fn commands() -> Vec<(&'static str, Command)> {
                     until_ms: 7,
                     sends_consent: false,
                     halts: None,
+                    state: None,
                 },
                 action: pb::change_lease::Action::Acquire(9),
                 epoch: Some(Epoch(2)),
@@ -358,6 +359,13 @@ pub(super) fn commands() -> Vec<(&'static str, Command)> {
             Command::FreeReleased(crate::rules::FreeReleased(
                 [(JournalId(1), Offset(2))].into(),
             )),
+        ),
+        (
+            "record-event",
+            Command::RecordEvent(crate::rules::RecordEvent {
+                at_unix_ms: 1,
+                news: pb::record_event::News::Members(true),
+            }),
         ),
         (
             "report-copy",

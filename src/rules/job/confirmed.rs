@@ -41,6 +41,11 @@ impl State {
         }
     }
 
+    /// Whether a job that exists has a checkpoint, or is sure to make some.
+    pub(crate) fn has_checkpoints(&self, job: &JobName) -> bool {
+        self.recovery(job).resumes_itself || self.jobs[job].checkpoints.newest().is_some()
+    }
+
     /// The confirmed bytes of a journal, as a reader is told.
     pub(crate) fn confirmed(&self, journal: &Journal) -> pb::Confirmed {
         let worker = self.workers.get(&journal.owner);
@@ -54,9 +59,7 @@ impl State {
         let last = ends.next_back().unwrap_or_default();
         let end = ends.fold(last, Offset::max);
 
-        let has_checkpoints = !worker.checkpoints.is_empty()
-            || self.recovery(job).resumes_itself
-            || self.jobs[job].checkpoints.newest().is_some();
+        let has_checkpoints = !worker.checkpoints.is_empty() || self.has_checkpoints(job);
         pb::Confirmed {
             end: end.0,
             checkpoint: newest.map(checkpoint_id_to_pb),

@@ -10,6 +10,7 @@
 //! setbacks     when the recovery line has gone back
 //! confirmed    the confirmed bytes of journals, and where some were discarded
 //! stop         `job stop` and `job start`
+//! finished     the workers that have ended on purpose
 //! removal      `job rm`, and the way back
 //! savepoints   named states of the job
 //! survivors    workers that have outlived a lost cluster
@@ -28,6 +29,7 @@ mod consent;
 mod discards;
 mod export;
 mod fenced;
+mod finished;
 mod freeing;
 mod partial_rewinds;
 mod removal;
@@ -78,6 +80,8 @@ pub(crate) struct Recovery {
     pub(crate) is_independent: bool,
     /// The workers resume through a library, so nobody has to restore them.
     pub(crate) resumes_itself: bool,
+    /// Sorted by name.
+    finished: Vec<pb::FinishedWorker>,
     /// Who has stopped the job, until it is started again.
     pub(crate) stop: Option<TakeoverInfo>,
     /// The last rollback of the whole job.
@@ -223,7 +227,7 @@ message! { Recovery = pb::StoredRecovery {
     rosters, discards, forgotten_before, rollback, left_out, savepoints, rewind, is_removed,
     has_lost_line, archives_run_only, appended_unix_s, removed_line, removals,
     fenced, setbacks, reopened_line, cluster_restore, partial_rewinds, spent, is_independent,
-    resumes_itself, stop
+    resumes_itself, stop, finished
 } }
 
 crate::domain::wire::fields! { |it|

@@ -62,6 +62,10 @@ impl State {
                 self.fence_for_stop(job, by, changes);
             }
             self.change_recovery(job, changes, |it| it.stop = stopped.then(|| by.clone()));
+            // The programs have events of their own.
+            if self.roster_of(job).next().is_some() {
+                self.list_job_stop(job, stopped, by, changes);
+            }
         }
         for control in &controls {
             self.control_program(control, changes)?;

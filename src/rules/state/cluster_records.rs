@@ -1,11 +1,11 @@
-//! Records of the cluster as a whole: revoked certificates, and the times of backups.
+//! Records of the cluster as a whole: revoked certificates, the times of backups, and the events.
 //!
 //! These records are changed and stored like those of jobs, under numbers that no job reaches.
 
 use super::State;
 use crate::domain::JobId;
-use crate::pb::BackupTimes;
 pub(crate) use crate::pb::stored_cluster_record::Record as ClusterRecord;
+use crate::pb::{BackupTimes, Event};
 
 impl ClusterRecord {
     /// The number of the backups' record, and the smallest of all.
@@ -14,6 +14,20 @@ impl ClusterRecord {
     /// The number of the `nth` revocation, from 0.
     pub(in crate::rules) fn revocation(nth: usize) -> JobId {
         JobId(Self::BACKUPS.0 + 1 + nth as u64)
+    }
+
+    pub(in crate::rules) const LISTED_MEMBERS: JobId = JobId(3 << 62);
+
+    /// The number of the event with this id, from 1.
+    pub(in crate::rules) fn event(id: u64) -> JobId {
+        JobId(Self::LISTED_MEMBERS.0 + id)
+    }
+
+    pub(in crate::rules) fn as_event(&self) -> Option<&Event> {
+        match self {
+            Self::Event(event) => Some(event),
+            _ => None,
+        }
     }
 }
 
@@ -42,7 +56,21 @@ impl State {
         self.cluster_records.get(&id)
     }
 
+    pub(in crate::rules) fn cluster_records_from(
+        &self,
+        first: JobId,
+    ) -> impl DoubleEndedIterator<Item = &ClusterRecord> {
+        self.cluster_records.range(first..).map(|(_, it)| it)
+    }
+
+    pub(in crate::rules) fn remove_cluster_record(&mut self, id: JobId) {
+        self.cluster_records.remove(&id);
+    }
+
     pub(crate) fn put_cluster_record(&mut self, id: JobId, record: ClusterRecord) {
+        if let Some(event) = record.as_event() {
+            self.events.include(event);
+        }
         if let ClusterRecord::Revoked(serial) = &record {
             self.revoked.insert(serial.clone());
         }

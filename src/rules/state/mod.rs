@@ -18,8 +18,8 @@ pub(crate) use cluster_records::ClusterRecord;
 pub(crate) use counters::Counters;
 
 use super::{
-    Checkpoint, JobRecord, Journal, Member, Worker, history::History, job::Recovery, lease::Lease,
-    recovery_line::JobCheckpoints,
+    Checkpoint, JobRecord, Journal, Member, Worker, events::EventIndex, history::History,
+    job::Recovery, lease::Lease, recovery_line::JobCheckpoints,
 };
 use crate::domain::{
     ClusterVersion, JobId, JobName, JournalId, JournalRef, NodeId, Rejected, Retention, WorkerId,
@@ -44,6 +44,8 @@ pub struct State {
     cluster_records: BTreeMap<JobId, ClusterRecord>,
     /// The serial numbers in `cluster_records`.
     revoked: BTreeSet<String>,
+    /// The events in `cluster_records`.
+    pub(in crate::rules) events: EventIndex,
 }
 
 /// What follows from the records of a job's workers, so that no command has to look at all of them.

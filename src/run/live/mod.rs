@@ -16,10 +16,10 @@ use std::{
     time::Duration,
 };
 
-use prometheus_client::metrics::histogram::Histogram;
 use rustix::io::Errno;
 use tokio::{runtime::Handle, sync::watch};
 
+use super::commits::Commits;
 use super::{intake::Intake, volume};
 use crate::{
     client::{ClientError, MirrorHandle},
@@ -73,7 +73,7 @@ pub(super) struct LiveVolume {
     pub(super) intake: Arc<Intake>,
     runtime: Handle,
     sync_timeout: Option<Duration>,
-    waits: Histogram,
+    waits: Commits,
     causes: Causes,
     allowance: Mutex<Allowance>,
     bulk_writers: Mutex<BulkWriters>,
@@ -107,7 +107,7 @@ impl LiveVolume {
     pub(super) fn start(
         volume: Volume,
         sync_timeout: Option<Duration>,
-        waits: Histogram,
+        waits: Commits,
     ) -> io::Result<Arc<Self>> {
         let journal = volume.journal().clone();
         let live = Arc::new(Self {

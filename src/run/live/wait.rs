@@ -53,7 +53,7 @@ impl LiveVolume {
                 task::blocking(move || live.take_back(&undo)).await;
             }
             answer(waited);
-            live.waits.observe(began.elapsed().as_secs_f64());
+            live.waits.observe(began.elapsed());
         });
     }
 

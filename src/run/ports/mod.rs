@@ -238,6 +238,10 @@ impl Ports {
         }
     }
 
+    pub(super) fn has_gate(&self) -> bool {
+        self.shared.ports.iter().any(|it| it.is_gated)
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.shared.ports.is_empty()
     }

@@ -5,27 +5,26 @@ use std::{collections::HashSet, time::Duration};
 
 use super::turn::Ended;
 use crate::{
-    client::lease::Tenure,
     env::time::uptime,
-    run::{Host, Run},
+    run::{Host, Run, lease::Held},
 };
 
 pub(super) struct Lapse<'a> {
     run: &'a Run,
     host: &'a Host,
-    tenure: &'a Tenure,
-    /// The uptime at which the lease has run out.
-    since: Option<Duration>,
+    held: &'a Held,
+    /// The uptime at which the lease has run out, and why.
+    since: Option<(Duration, String)>,
     /// The reasons of the failures that were logged since.
     logged: HashSet<&'static str>,
 }
 
 impl<'a> Lapse<'a> {
-    pub(super) fn new(run: &'a Run, host: &'a Host, tenure: &'a Tenure) -> Self {
+    pub(super) fn new(run: &'a Run, host: &'a Host, held: &'a Held) -> Self {
         Self {
             run,
             host,
-            tenure,
+            held,
             since: None,
             logged: HashSet::new(),
         }
@@ -33,9 +32,12 @@ impl<'a> Lapse<'a> {
 
     /// Fails if the program is without a lease for too long, or at all unless it `may_wait`.
     pub(super) fn check(&mut self, may_wait: impl Fn() -> bool) -> Result<(), Ended> {
-        let Some(lapsed_for) = self.tenure.lapsed_for() else {
-            if let Some(since) = self.since.take() {
-                let seconds = uptime().saturating_sub(since).as_secs_f64();
+        let tenure = &self.held.tenure;
+        let Some(lapsed_for) = tenure.lapsed_for() else {
+            if let Some((since, why)) = self.since.take() {
+                let frozen_for = uptime().saturating_sub(since);
+                self.held.report_freeze(frozen_for, why);
+                let seconds = frozen_for.as_secs_f64();
                 self.host.note(format!(
                     "the lease was renewed, and the program goes on after {seconds:.1} s"
                 ));
@@ -47,16 +49,16 @@ impl<'a> Lapse<'a> {
             return Err(Ended::Expired);
         }
         if self.since.is_none() {
-            self.since = Some(self.tenure.deadline());
+            self.since = Some((tenure.deadline(), tenure.why_late()));
             self.host.status.freezes.inc();
             let limit = self.run.freeze_for.map(humantime::format_duration);
             tracing::warn!(
                 "the program is frozen until its lease is renewed{}: {}",
                 limit.map_or(String::new(), |it| format!(", for up to {it}")),
-                self.tenure.why_late()
+                tenure.why_late()
             );
         }
-        if let Some(failure) = self.tenure.failure()
+        if let Some(failure) = tenure.failure()
             && self.logged.insert(failure.reason)
         {
             tracing::warn!("a renewal has failed: {}", failure.text);

@@ -378,7 +378,7 @@ impl Supervisor<'_> {
             &terminated
         ));
         let mut affiliation = pin!(serving.live.affiliation.keep_up_to_date());
-        let mut lapse = Lapse::new(run, host, &held.tenure);
+        let mut lapse = Lapse::new(run, host, held);
         let (mut stopping, mut is_watched) = (None, true);
         loop {
             let mut exited = None;
@@ -407,7 +407,10 @@ impl Supervisor<'_> {
                     (stopping, is_watched) = (Some((exit, time::deadline(within))), false);
                 }
                 never = &mut affiliation => match never {},
-                () = time::sleep(CHECK_EVERY) => stall.check(),
+                () = time::sleep(CHECK_EVERY) => {
+                    stall.check();
+                    host.status.set_gate_stuck(stall.lacks_room() && self.ports.has_gate());
+                }
             }
             // This comes before the exit code, which may only be the program's reaction to EIO.
             self.check_turn(held, serving)?;

@@ -1,13 +1,8 @@
 //! The files of a volume on the local disk. Every change of them goes through the journal.
 
 use std::{
-    collections::HashMap,
-    io,
-    num::NonZeroU64,
-    ops::Range,
-    os::unix::fs::FileExt,
-    path::Path,
-    sync::{Arc, atomic::AtomicU64},
+    collections::HashMap, io, num::NonZeroU64, ops::Range, os::unix::fs::FileExt, path::Path,
+    sync::Arc,
 };
 
 use bytes::Bytes;
@@ -27,6 +22,7 @@ use crate::{
     },
     codec::ops::Op,
     env::fs::{self, File},
+    run::SizeLimit,
     volume::VolumeJournal,
 };
 
@@ -172,10 +168,10 @@ impl<J: Journal> Files<J> {
     /// Bounds the size of these files from now on.
     pub(super) fn limit(
         &mut self,
-        bytes_max: Arc<AtomicU64>,
+        limit: Arc<SizeLimit>,
         paths: impl Iterator<Item = String>,
     ) -> io::Result<()> {
-        self.quota = Some(Quota::new(bytes_max));
+        self.quota = Some(Quota::new(limit));
         // The program waits for this, so the disk is asked only where the journal cannot tell.
         for path in paths {
             match self.journal.length(&path).zip(self.quota.as_mut()) {
@@ -211,6 +207,12 @@ impl<J: Journal> Files<J> {
         Ok((growth, growth.saturating_sub(quota.free())))
     }
 
+    /// The error of a change that would exceed the bound.
+    fn beyond_limit(&self) -> io::Error {
+        self.quota.iter().for_each(|it| it.limit.note_refusal());
+        Errno::NOSPC.into()
+    }
+
     /// Makes a change that needs room for a range of a file.
     fn with_room<T>(
         &mut self,
@@ -219,7 +221,7 @@ impl<J: Journal> Files<J> {
         change: impl FnOnce(&mut Self) -> io::Result<T>,
     ) -> io::Result<T> {
         let (growth, 0) = self.growth(path, range)? else {
-            return Err(Errno::NOSPC.into());
+            return Err(self.beyond_limit());
         };
         let changed = change(self)?;
         self.quota.iter_mut().for_each(|it| it.grow(path, growth));
@@ -272,7 +274,7 @@ impl<J: Journal> Files<J> {
     /// The same, and unless the files may grow by so much.
     pub(super) fn check_space(&self, bytes: u64) -> io::Result<()> {
         match &self.quota {
-            Some(quota) if quota.free() < bytes => Err(Errno::NOSPC.into()),
+            Some(quota) if quota.free() < bytes => Err(self.beyond_limit()),
             _ => self.check_disk(bytes),
         }
     }
@@ -285,7 +287,7 @@ impl<J: Journal> Files<J> {
                 .next_multiple_of(BLOCK_BYTES)
                 .checked_sub(excess)
                 .filter(|end| *end > at)
-                .ok_or(Errno::NOSPC)?;
+                .ok_or_else(|| self.beyond_limit())?;
         }
         let part = &data[..usize::try_from(end - at).unwrap_or(data.len())];
         self.with_room(path, at..end, |files| files.write(path, at, part))

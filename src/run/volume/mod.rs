@@ -19,7 +19,7 @@ use std::{
     io,
     ops::Range,
     path::Path,
-    sync::{Arc, atomic::AtomicU64},
+    sync::Arc,
 };
 
 use rustix::{
@@ -34,6 +34,7 @@ use crate::{
         volume::format::{FORMAT_FILE, Inode, Slot, TABLE_FILES, Tree, data_path, version_line},
     },
     env::fs::File,
+    run::SizeLimit,
 };
 use files::Files;
 pub(super) use files::Journal;
@@ -126,11 +127,11 @@ impl<J: Journal> Volume<J> {
     }
 
     /// Refuses with ENOSPC what would make the files larger than this, with their tables.
-    pub(super) fn limit(&mut self, bytes_max: Arc<AtomicU64>) -> io::Result<()> {
+    pub(super) fn limit(&mut self, limit: Arc<SizeLimit>) -> io::Result<()> {
         let inodes = self.tree.inodes.iter().enumerate();
         let data = inodes.filter_map(|(number, inode)| inode.map(|_| data_path(number)));
         let tables = TABLE_FILES.map(str::to_owned);
-        self.files.limit(bytes_max, data.chain(tables))
+        self.files.limit(limit, data.chain(tables))
     }
 
     pub(super) fn take_has_removed(&mut self) -> bool {

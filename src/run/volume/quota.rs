@@ -3,24 +3,17 @@
 //! A file counts with its length, in whole blocks. Unlike the blocks that it takes, that is the same on every host and file system, and
 //! no write within it needs room. Only a file that is longer than the whole limit, and so is meant to be sparse, counts with its data.
 
-use std::{
-    collections::HashMap,
-    ops::Range,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
-};
+use std::{collections::HashMap, ops::Range, sync::Arc};
 
 use rustix::fs::{SeekFrom, StatVfs};
 
-use crate::{client::volume::format::inode_of, env::fs::File};
+use crate::{client::volume::format::inode_of, env::fs::File, run::SizeLimit};
 
 pub(super) const BLOCK_BYTES: u64 = 4096;
 
 #[derive(Debug)]
 pub(super) struct Quota {
-    bytes_max: Arc<AtomicU64>,
+    pub(super) limit: Arc<SizeLimit>,
     used: u64,
     /// What each file counts, by its inode.
     data: Vec<u64>,
@@ -29,9 +22,9 @@ pub(super) struct Quota {
 }
 
 impl Quota {
-    pub(super) fn new(bytes_max: Arc<AtomicU64>) -> Self {
+    pub(super) fn new(limit: Arc<SizeLimit>) -> Self {
         Self {
-            bytes_max,
+            limit,
             used: 0,
             data: Vec::new(),
             tables: HashMap::new(),
@@ -43,6 +36,7 @@ impl Quota {
         let bytes = bytes.next_multiple_of(BLOCK_BYTES);
         let before = std::mem::replace(self.taken(path), bytes);
         self.used = self.used + bytes - before;
+        self.limit.set_used(self.used);
     }
 
     fn taken(&mut self, path: &str) -> &mut u64 {
@@ -54,11 +48,11 @@ impl Quota {
     }
 
     pub(super) fn free(&self) -> u64 {
-        self.bytes_max.load(Relaxed).saturating_sub(self.used) / BLOCK_BYTES * BLOCK_BYTES
+        self.limit.bytes_max().saturating_sub(self.used) / BLOCK_BYTES * BLOCK_BYTES
     }
 
     pub(super) fn is_sparse(&self, length: u64) -> bool {
-        length > self.bytes_max.load(Relaxed)
+        length > self.limit.bytes_max()
     }
 
     /// How much more a file of this length counts when a range of it is written or reserved.
@@ -80,13 +74,14 @@ impl Quota {
     pub(super) fn grow(&mut self, path: &str, bytes: u64) {
         *self.taken(path) += bytes;
         self.used += bytes;
+        self.limit.set_used(self.used);
     }
 
     /// The space of a disk, as far as this bound leaves it to the program.
     pub(super) fn bound(&self, disk: StatVfs) -> StatVfs {
         let blocks = |bytes: u64| bytes / disk.f_frsize.max(1);
         StatVfs {
-            f_blocks: blocks(self.bytes_max.load(Relaxed)),
+            f_blocks: blocks(self.limit.bytes_max()),
             f_bfree: blocks(self.free()),
             f_bavail: disk.f_bavail.min(blocks(self.free())),
             ..disk

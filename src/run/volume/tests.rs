@@ -229,7 +229,7 @@ fn at_the_limit_attributes_shrink_only_if_that_frees_their_old_set() {
             .create_with(ROOT, it.as_ref(), file, &[], xattrs("long"))
             .unwrap()
     });
-    volume.limit(Arc::new(AtomicU64::new(4096))).unwrap();
+    volume.limit(Arc::new(SizeLimit::new(4096))).unwrap();
     assert!(volume.set_inode_with(a, file, xattrs("x")).is_err());
     volume.unlink(ROOT, "b".as_ref()).unwrap();
     volume.set_inode_with(a, file, xattrs("x")).unwrap();
@@ -278,7 +278,7 @@ fn a_removed_file_counts_against_the_limit_until_it_is_closed_and_not_until_it_i
     for is_open in [false, true] {
         let live = tempfile::tempdir().unwrap();
         let (mut volume, _) = created(live.path(), 99);
-        volume.limit(Arc::new(AtomicU64::new(64 << 10))).unwrap();
+        volume.limit(Arc::new(SizeLimit::new(64 << 10))).unwrap();
         let create =
             |volume: &mut Volume<_>| volume.create(ROOT, "f".as_ref(), inode(0o100_644), &[]);
         let number = create(&mut volume).unwrap();

@@ -380,7 +380,9 @@ impl Deployment<'_> {
         let holds = |host: &Host| holder.is_some_and(|it| host.is(&it.host));
         hosts.sort_by_key(|it| (holds(it), !it.has_files, it.unit.is_none()));
         let serves = hosts.last().is_some_and(holds)
-            && ProgramState::of(&lease, status.now_unix_ms) == ProgramState::Serving;
+            && lease.stop().is_none()
+            && lease.live_holder(status.now_unix_ms).is_some()
+            && lease.serves();
 
         let history = History::read(hosts, &self.service, &lease).await?;
         let current = lease.deploys.and_then(|it| it.current);

@@ -1,46 +1,47 @@
-//! Finds when names were created, renamed and removed, by following the table of names through the kept records.
+//! Finds when files were created, written, renamed and removed, in the kept records.
 
 use std::{
     collections::{HashMap, VecDeque},
-    ffi::OsStr,
     os::unix::ffi::OsStrExt,
     path::{Path, PathBuf},
 };
 
 use bytes::Bytes;
 
+use super::names::Names;
 use crate::{
     client::{
         Client, ClientError, Floor,
         read_files::{Answer, FilesReader},
-        volume::format::{self, Name, ROOT, Slot},
+        volume::format::{self, Name, Slot},
     },
-    codec::ops::{Op, OpReader, OpenGroup, Record},
-    domain::{Offset, WorkerRef},
+    codec::ops::{OpReader, OpenGroup, Record},
+    domain::{Offset, WorkerRef, limits::WRITTEN_PATHS_MAX},
     pb::{self, file_part::Content},
+    rules::history::Marks,
 };
 
-/// Deeper paths are cut short. A damaged table may have a cycle.
-const DEPTH_MAX: usize = 2048;
-
-/// A name that was created (no `from`), removed (no `to`) or renamed.
+/// A name that was created (no `from`), removed (no `to`) or renamed, or a new version of the file `to`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct NameChange {
-    /// The position just before it.
+pub(crate) struct FileChange {
+    /// The positions just before it and just after it.
     pub(crate) before: u64,
+    pub(crate) after: u64,
     pub(crate) from: Option<PathBuf>,
     pub(crate) to: Option<PathBuf>,
+    /// Of a version: the time of its last write.
+    pub(crate) written_unix_ms: Option<u64>,
 }
 
 impl Client {
     /// The newest `count_max` changes that concern a path, the oldest first, and how many there are in all. `on_bytes` is told how
     /// much was read.
-    pub(crate) async fn name_changes(
+    pub(crate) async fn file_changes(
         &self,
         worker: &WorkerRef,
         (path, count_max): (&Path, usize),
         on_bytes: impl Fn(u64),
-    ) -> Result<(VecDeque<NameChange>, usize), ClientError> {
+    ) -> Result<(VecDeque<FileChange>, usize), ClientError> {
         let (_, found) = self
             .timeline(worker, &format!("list the changes of worker {worker}"))
             .await?;
@@ -48,6 +49,7 @@ impl Client {
         let mut listing = Listing {
             path,
             count_max,
+            now_unix_ms: found.now_unix_ms,
             on_bytes,
             bytes: 0,
             changes: VecDeque::new(),
@@ -65,12 +67,12 @@ impl Client {
             if stat.own_from().0 >= span.to {
                 continue; // dropped meanwhile
             }
-            listing.span = Span {
-                own_from: stat.own_from(),
-                ..Span::default()
+            let request = pb::ReadFilesRequest {
+                since: Some(stat.own_from().0),
+                records_of: Name::FILE.into(),
+                ..pb::ReadFilesRequest::at(&stat, Offset(span.to))
             };
-            let to = Offset(span.to);
-            Box::pin(listing.read_excerpt(&client, worker, &stat, to)).await?;
+            Box::pin(listing.read_span(&client, worker, request)).await?;
         }
         Ok((listing.changes, listing.count))
     }
@@ -80,9 +82,10 @@ impl Client {
 struct Listing<'a, F> {
     path: &'a Path,
     count_max: usize,
+    now_unix_ms: u64,
     on_bytes: F,
     bytes: u64,
-    changes: VecDeque<NameChange>,
+    changes: VecDeque<FileChange>,
     count: usize,
     span: Span,
 }
@@ -90,77 +93,156 @@ struct Listing<'a, F> {
 /// A base and the records after it, as far as they were read.
 #[derive(Default)]
 struct Span {
-    own_from: Offset,
-    /// The offset of the last record. A read that begins anew repeats those up to here.
+    /// The records before this offset are not listed.
+    news_from: u64,
+    /// The offset of the last part. A read that begins anew repeats those up to here.
     last: Option<u64>,
     names: Names,
     group: OpenGroup,
+    /// For each inode, the number of its last version among all changes.
+    versions: HashMap<usize, usize>,
 }
 
 impl<F: Fn(u64)> Listing<'_, F> {
-    async fn read_excerpt(
+    async fn read_span(
         &mut self,
         client: &Client,
         worker: &WorkerRef,
-        stat: &pb::JournalStat,
-        to: Offset,
+        mut request: pb::ReadFilesRequest,
     ) -> Result<(), ClientError> {
-        let request = pb::ReadFilesRequest {
-            since: Some(stat.own_from().0),
-            records_of: Name::FILE.into(),
-            ..pb::ReadFilesRequest::at(stat, to)
+        // With the inodes of one file, the server need not read the writes of all others.
+        let mut paths = Vec::new();
+        if let Some(name) = self.path.file_name() {
+            self.span = Span {
+                news_from: u64::MAX,
+                ..Span::default()
+            };
+            self.span.names.sought.0 = name.as_bytes().into();
+            self.read(client, worker, request.clone()).await?;
+            let Names {
+                sought: (_, inodes),
+                directories,
+                ..
+            } = &self.span.names;
+            if inodes.len() < WRITTEN_PATHS_MAX && inodes.is_disjoint(directories) {
+                // No file has inode 0, but an empty list would mean all.
+                let inodes = inodes.iter().chain(&[0]);
+                paths = inodes.map(|it| format::data_path(*it).into()).collect();
+            }
+        }
+
+        self.span = Span {
+            news_from: request.since.unwrap_or_default(),
+            ..Span::default()
         };
+        request.writes_of = Some(pb::WritesOf { paths });
+        self.read(client, worker, request).await
+    }
+
+    async fn read(
+        &mut self,
+        client: &Client,
+        worker: &WorkerRef,
+        request: pb::ReadFilesRequest,
+    ) -> Result<(), ClientError> {
         let mut reader = FilesReader::new(client, worker, request);
         while let Answer::Parts(answer) = reader.next().await? {
             for part in answer.parts {
-                if let Some(Content::Record(record)) = part.content {
-                    self.push(&mut OpReader::new(part.offset), record)?;
+                let is_new = self.span.last < Some(part.offset);
+                self.span.last = self.span.last.max(Some(part.offset));
+                match part.content {
+                    Some(Content::Record(record)) if is_new => {
+                        self.add_record(part.offset, record)?
+                    }
+                    // Another server may have joined other records into this part.
+                    Some(Content::Written(it)) => {
+                        self.add_writes(&part.path, (part.offset, is_new), it)
+                    }
+                    _ => {}
                 }
             }
         }
         Ok(())
     }
 
-    fn push(&mut self, records: &mut OpReader, data: Bytes) -> Result<(), ClientError> {
+    fn add_record(&mut self, before: u64, data: Bytes) -> Result<(), ClientError> {
         let malformed = |source| ClientError::MalformedJournal {
             journal: format::journal_name(),
             source,
         };
         self.bytes += data.len() as u64;
         (self.on_bytes)(self.bytes);
+        let mut records = OpReader::new(before);
         records.push(data);
-        let mut offset = records.offset();
         while let Some(record) = records.next_record().map_err(malformed)? {
-            let changes = self.span.apply(offset, &record).into_iter();
-            for change in changes.filter(|it| it.concerns(self.path)) {
-                self.count += 1;
-                self.changes.push_back(change);
-                self.changes
-                    .drain(..self.changes.len().saturating_sub(self.count_max));
+            self.span.group.note(&record);
+            let Record::Op { record, .. } = record else {
+                continue;
+            };
+            // A base and a full upload only repeat the table.
+            let is_news = before >= self.span.news_from && self.span.group.0.is_none();
+            for change in self.span.names.apply(&record.op, is_news) {
+                self.span.versions.remove(&change.inode);
+                self.add(FileChange {
+                    before,
+                    after: records.offset(),
+                    from: change.from,
+                    to: change.to,
+                    written_unix_ms: None,
+                });
             }
-            offset = records.offset();
         }
         Ok(())
     }
-}
 
-impl Span {
-    fn apply(&mut self, offset: u64, record: &Record) -> Vec<NameChange> {
-        if self.last >= Some(offset) {
-            return Vec::new();
-        }
-        self.last = Some(offset);
-        self.group.note(record);
-        let Record::Op { record, .. } = record else {
-            return Vec::new();
+    /// A version begins when a file is emptied, or is written after a pause.
+    fn add_writes(&mut self, data_path: &[u8], (before, is_new): (u64, bool), it: pb::Written) {
+        let Some(inode) = str::from_utf8(data_path).ok().and_then(format::inode_of) else {
+            return;
         };
-        // A base and a full upload only repeat the table.
-        let is_news = offset >= self.own_from.0 && self.group.0.is_none();
-        self.names.apply(offset, &record.op, is_news)
+        let path = self
+            .span
+            .names
+            .paths(inode)
+            .find(|it| it.starts_with(self.path));
+        let last = self.span.versions.get(&inode);
+        let last = last.and_then(|nth| (nth + self.changes.len()).checked_sub(self.count));
+        let goes_on = |last: &&mut FileChange| {
+            let last_ms = last.written_unix_ms.unwrap_or_default();
+            // Older times are coarser.
+            let pause_ms = 2 * Marks::step_ms(self.now_unix_ms.saturating_sub(last_ms));
+            last.to == path && !(it.is_emptied && is_new) && it.unix_ms < last_ms + pause_ms
+        };
+        if let Some(last) = last
+            .and_then(|nth| self.changes.get_mut(nth))
+            .filter(goes_on)
+        {
+            if it.end > last.after && before >= last.before {
+                (last.after, last.written_unix_ms) = (it.end, Some(it.unix_ms));
+            }
+        } else if is_new && path.is_some() {
+            self.span.versions.insert(inode, self.count);
+            self.add(FileChange {
+                before,
+                after: it.end,
+                from: None,
+                to: path,
+                written_unix_ms: Some(it.unix_ms),
+            });
+        }
+    }
+
+    fn add(&mut self, change: FileChange) {
+        if change.concerns(self.path) {
+            self.count += 1;
+            self.changes.push_back(change);
+            self.changes
+                .drain(..self.changes.len().saturating_sub(self.count_max));
+        }
     }
 }
 
-impl NameChange {
+impl FileChange {
     /// Whether it is at or below a path, or moves a directory above it.
     fn concerns(&self, path: &Path) -> bool {
         let is_rename = self.from.is_some() && self.to.is_some();
@@ -169,120 +251,4 @@ impl NameChange {
             .chain(&self.to)
             .any(|it| it.starts_with(path) || is_rename && path.starts_with(it))
     }
-}
-
-/// The table of names. A base may divide a slot between two records, so the slots are kept as bytes.
-#[derive(Debug, Default)]
-struct Names {
-    slots: HashMap<u64, Vec<u8>>,
-    /// The slots that name each inode. Of a directory's, only one counts.
-    of_inode: HashMap<usize, Vec<u64>>,
-    /// The slots that have each name of a directory. The one with the highest sequence number counts.
-    entries: HashMap<(usize, Box<[u8]>), Vec<u64>>,
-}
-
-/// An entry before and after a change.
-type Step = (Option<Name>, Option<Name>);
-
-impl Names {
-    fn apply(&mut self, before: u64, op: &Op, is_news: bool) -> Vec<NameChange> {
-        let mut changes = Vec::new();
-        let (mut at, mut data) = match op {
-            _ if op.path() != Name::FILE => return changes,
-            Op::WriteV { offset, data, .. } => {
-                (usize::try_from(*offset).unwrap_or(usize::MAX), &data[..])
-            }
-            Op::SetLength { length: 1.., .. } => return changes,
-            Op::SetLength { .. } | Op::Remove { .. } => {
-                *self = Self::default();
-                return changes;
-            }
-        };
-        while !data.is_empty() && at / Name::BYTES < Name::COUNT_MAX {
-            let within = at % Name::BYTES;
-            let (part, rest) = data.split_at(data.len().min(Name::BYTES - within));
-            for (old, new) in self.write((at / Name::BYTES) as u64, within, part) {
-                if is_news && old.as_ref().map(key) != new.as_ref().map(key) {
-                    changes.push(NameChange {
-                        before,
-                        from: old.map(|it| self.path(it)),
-                        to: new.map(|it| self.path(it)),
-                    });
-                }
-            }
-            at += part.len();
-            data = rest;
-        }
-        changes
-    }
-
-    /// Returns what a write does to the entry in its slot, and to another file that thereby gets the old name, as in an exchange.
-    fn write(&mut self, slot: u64, within: usize, part: &[u8]) -> [Step; 2] {
-        let old = self.entry(slot);
-        if let Some(name) = self.name(slot) {
-            let mut slots = self.entries.remove(&key(&name)).unwrap_or_default();
-            slots.retain(|it| *it != slot);
-            self.entries
-                .extend((!slots.is_empty()).then(|| (key(&name), slots)));
-            self.of_inode
-                .entry(name.inode)
-                .or_default()
-                .retain(|it| *it != slot);
-        }
-        let bytes = self.slots.entry(slot).or_default();
-        bytes.resize(bytes.len().max(within + part.len()), 0);
-        bytes[within..][..part.len()].copy_from_slice(part);
-        let mut replaced = None;
-        if let Some(name) = self.name(slot) {
-            replaced = self.counting(&name).and_then(|it| self.name(it));
-            self.entries.entry(key(&name)).or_default().push(slot);
-            self.of_inode.entry(name.inode).or_default().push(slot);
-        }
-        let successor = old
-            .as_ref()
-            .and_then(|it| self.counting(it))
-            .filter(|it| *it != slot)
-            .and_then(|it| self.name(it));
-        [
-            (old, self.entry(slot)),
-            (replaced.filter(|_| successor.is_some()), successor),
-        ]
-    }
-
-    /// The slot that counts for a name.
-    fn counting(&self, name: &Name) -> Option<u64> {
-        let slots = self.entries.get(&key(name))?.iter().copied();
-        slots.max_by_key(|it| self.name(*it).map(|name| name.sequence))
-    }
-
-    /// The name in a slot, if it counts.
-    fn entry(&self, slot: u64) -> Option<Name> {
-        self.name(slot).filter(|it| self.counting(it) == Some(slot))
-    }
-
-    fn name(&self, slot: u64) -> Option<Name> {
-        Name::decode(format::slot_body(self.slots.get(&slot)?)?)
-    }
-
-    fn path(&self, name: Name) -> PathBuf {
-        let parent = |it: &Name| {
-            let slots = self
-                .of_inode
-                .get(&it.parent)
-                .filter(|_| it.parent != ROOT)?;
-            slots.iter().find_map(|slot| self.entry(*slot))
-        };
-        let names: Vec<_> = std::iter::successors(Some(name), parent)
-            .take(DEPTH_MAX)
-            .collect();
-        names
-            .iter()
-            .rev()
-            .map(|it| OsStr::from_bytes(&it.name))
-            .collect()
-    }
-}
-
-fn key(name: &Name) -> (usize, Box<[u8]>) {
-    (name.parent, name.name.clone())
 }

@@ -5,12 +5,13 @@ mod changes;
 pub(crate) mod deploys;
 mod earlier;
 mod locate;
+mod names;
 #[cfg(sim)]
 mod simulated;
 
 use std::time::{Duration, UNIX_EPOCH};
 
-pub(crate) use changes::NameChange;
+pub(crate) use changes::FileChange;
 pub(crate) use earlier::Earlier;
 pub(crate) use locate::{Located, POSITION, SKEW_MS_MAX, When, cut_warning};
 

@@ -14,6 +14,7 @@ mod database_costs;
 mod deploys;
 mod durable;
 mod engines;
+mod events;
 mod exec;
 mod file_system;
 mod folds;

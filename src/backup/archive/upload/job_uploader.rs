@@ -219,6 +219,7 @@ impl JobUploader {
                 name
             }
         };
+        self.progress.lock().gap = self.last.as_ref().and_then(|it| it.1.gaps.last().copied());
         self.progress.lock().unchanged = Some(Unchanged::begin(newest, &stamp, name.unix_ms));
         Ok(self.finish(stamp, name.unix_ms))
     }

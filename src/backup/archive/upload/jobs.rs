@@ -9,7 +9,7 @@ use std::{
 use prost::Message;
 use tokio::sync::watch;
 
-use super::{JoinSet, NAMED_MAX, Shared, job_uploader::JobUploader};
+use super::{DAY_MS, Gap, JoinSet, NAMED_MAX, Shared, add_gap, job_uploader::JobUploader};
 use crate::{
     backup::archive::job::manifest::{Manifest, ManifestName, VolumeEnd},
     domain::{Epoch, JobName, Writer},
@@ -46,6 +46,8 @@ pub(super) struct JobProgress {
     /// The name of the newest manifest, which the followers look for.
     pub(super) newest: String,
     pub(super) unchanged: Option<Unchanged>,
+    /// The last one. It is noticed at its end.
+    pub(super) gap: Option<Gap>,
 }
 
 /// For how long a job has stayed as a manifest has it. The next manifest records that, so that a
@@ -257,6 +259,11 @@ impl JobUploads {
 
         for upload in self.uploads.values() {
             let (stamp, mut progress) = (upload.stamp.borrow(), upload.progress.lock());
+            if let Some(gap) = progress.gap.filter(|it| now.abs_diff(it.to_ms) < DAY_MS)
+                && stamp.workers > 0
+            {
+                add_gap(stat, (&name(&stamp), stamp.workers), gap);
+            }
             if let Some(problem) = progress
                 .problem
                 .as_ref()

@@ -357,11 +357,8 @@ impl Shared {
                     .as_ref()
                     .map(|it| format!("{}: {it}", name()))
             });
-            if let Some(gap) = progress.gap.filter(|it| now.abs_diff(it.to_ms) < DAY_MS) {
-                stat.gap_workers += 1;
-                if stat.gaps.len() < NAMED_MAX {
-                    stat.gaps.push(format!("{} {}", name(), times_of(gap)));
-                }
+            if let Some((gap, _)) = progress.gap.filter(|it| now.abs_diff(it.1) < DAY_MS) {
+                add_gap(&mut stat, (&name(), 1), gap);
             }
         }
         pb::ArchiveUploadStat {
@@ -522,6 +519,14 @@ impl Shared {
                 None => listed.began > since,
             }
         })
+    }
+}
+
+/// Reports the gap of a worker, or of so many workers of a job.
+fn add_gap(stat: &mut pb::ArchiveUploadStat, (name, workers): (&str, u64), gap: Gap) {
+    stat.gap_workers += workers;
+    if stat.gaps.len() < NAMED_MAX {
+        stat.gaps.push(format!("{name} {}", times_of(gap)));
     }
 }
 

@@ -19,7 +19,8 @@ pub(super) struct Progress {
     pub(super) complete: Option<Stamp>,
     /// The time of the oldest change that the archive cannot restore.
     pub(super) behind_since_ms: Option<u64>,
-    pub(super) gap: Option<Gap>,
+    /// With the time at which it was noticed.
+    pub(super) gap: Option<(Gap, u64)>,
     pub(super) problem: Option<String>,
     pub(super) newest: Option<Witness>,
     pub(super) held: Option<Held>,

@@ -260,6 +260,9 @@ impl OpenChain {
                 .put_parts(&self.chain, &next.view, parts, from)
                 .await?;
         }
+        if header.gap != self.end.header.gap {
+            header.gap_found_ms = shared.volumes.now();
+        }
         let inline = from..from + segment.inline_bytes();
         shared
             .put(

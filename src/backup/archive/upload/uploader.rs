@@ -258,7 +258,7 @@ impl ChainUploader {
             });
         }
         progress.complete = complete;
-        progress.gap = end.header.gap;
+        progress.gap = (end.header.gap).map(|it| (it, it.to_ms.max(end.header.gap_found_ms)));
         progress.busy_since = None;
         Ok(())
     }

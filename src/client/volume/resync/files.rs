@@ -112,7 +112,7 @@ impl Files {
                     self.differing.add(&path, up_to(wanted.length.into()));
                 }
             }
-            Some(Content::Record(_)) | None => {
+            Some(Content::Record(_) | Content::Written(_)) | None => {
                 return Err(io::Error::other(
                     "the cluster sent file content of an unknown kind",
                 ));

@@ -2,8 +2,11 @@
 
 use super::html::{Html, all, grouped, html, or_dash, size};
 use crate::{
-    health::words::{latency, span},
-    node::metrics::appends::{PERIOD_S, PERIODS, Tally},
+    health::{
+        Tally,
+        words::{latency, span},
+    },
+    node::metrics::appends::{PERIOD_S, PERIODS},
     pb,
 };
 

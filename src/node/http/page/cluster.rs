@@ -1,6 +1,6 @@
-//! The top of the page: the findings, and the members.
+//! The findings, the members, and their disks.
 
-use super::html::{Html, all, badge, grouped, html, or_dash, table};
+use super::html::{Html, all, badge, grouped, html, or_dash, size, table};
 use crate::{
     domain::ByteSize,
     health::{
@@ -83,6 +83,21 @@ pub(super) fn members(report: &Report) -> Html {
     html!(
         r#"<section id="members"><h2>Members</h2>{}</section>"#,
         table(headers, report.nodes.iter().map(member))
+    )
+}
+
+/// What takes the space of each server's data directory.
+pub(super) fn disks(report: &Report) -> Html {
+    let (names, rows) = report.disk_table();
+    let headers = Vec::from_iter(["Part"].into_iter().chain(names));
+    let rows = rows.into_iter().map(|(label, bytes)| {
+        [html!("{}", label)]
+            .into_iter()
+            .chain(bytes.into_iter().map(size))
+    });
+    html!(
+        r#"<section id="disks"><h2>Data directories</h2>{}</section>"#,
+        table(headers, rows)
     )
 }
 

@@ -71,14 +71,15 @@ pub(super) fn size(bytes: u64) -> Html {
 }
 
 /// A table. Each cell has its header as a label, for narrow screens.
-pub(super) fn table<const N: usize>(
-    headers: [&str; N],
-    rows: impl Iterator<Item = [Html; N]>,
+pub(super) fn table<'a, Row: IntoIterator<Item = Html>>(
+    headers: impl AsRef<[&'a str]>,
+    rows: impl Iterator<Item = Row>,
 ) -> Html {
+    let headers = headers.as_ref();
     let cell =
         |(header, cell): (&&str, Html)| html!(r#"<td data-label="{}">{}</td>"#, header, cell);
-    let row = |cells| html!("<tr>{}</tr>", all(headers.iter().zip(cells).map(cell)));
-    let head = headers.map(|header| html!("<th>{}</th>", header));
+    let row = |cells: Row| html!("<tr>{}</tr>", all(headers.iter().zip(cells).map(cell)));
+    let head = headers.iter().map(|header| html!("<th>{}</th>", header));
     html!(
         "<table><thead><tr>{}</tr></thead><tbody>{}</tbody></table>",
         all(head),

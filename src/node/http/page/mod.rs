@@ -3,6 +3,7 @@
 
 mod charts;
 mod cluster;
+mod events;
 mod html;
 mod workers;
 
@@ -66,6 +67,7 @@ async fn page(
     State(context): State<Arc<NodeContext>>,
     Query(search): Query<Search>,
 ) -> impl IntoResponse {
+    let events = events::newest(&context, &search.find);
     let mut listing = Listing::new(search.find);
     let jobs = overview::jobs(&context, |worker, summary| listing.add(worker, summary)).await;
     let own = overview::detailed_status(&context, &jobs);
@@ -86,9 +88,11 @@ async fn page(
     let sections = [
         cluster::findings(&report, &findings),
         listing.take_programs(),
+        events,
         cluster::members(&report),
         charts::appends(answers(&asked).filter(|status| status.cluster_id == own.cluster_id)),
         listing.render(jobs, own.leader_id == 0 || report.leader.is_none()),
+        cluster::disks(&report),
     ];
     let page = html!(
         r#"<!doctype html><html lang="en"><head><meta charset="utf-8">

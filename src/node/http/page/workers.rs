@@ -6,7 +6,7 @@ use super::html::{Html, all, badge, grouped, html, or_dash, size, table};
 use crate::{
     domain::JobName,
     health::{
-        program::{ProgramState, ports},
+        program::{ProgramState, commits, ports},
         words::{listed, span},
     },
     node::overview::{Aged, JobSummary, WorkerSummary},
@@ -37,7 +37,8 @@ impl<const COLUMNS: usize> Rows<COLUMNS> {
         }
     }
 
-    fn render(self, headers: [&str; COLUMNS]) -> Html {
+    /// Leaves out the columns that have no header.
+    fn render(self, headers: &[&str]) -> Html {
         let rows = self.urgent.into_iter().chain(self.others).take(ROWS_MAX);
         let more = (self.count > ROWS_MAX as u64).then(|| {
             html!("<p><small>{} of {} are shown, those with a problem first. Search to find the others.</small></p>", ROWS_MAX, grouped(self.count))
@@ -55,7 +56,7 @@ pub(super) struct Listing {
     find: String,
     jobs: BTreeSet<JobName>,
     workers: Rows<5>,
-    programs: Rows<7>,
+    programs: Rows<8>,
 }
 
 impl Listing {
@@ -75,6 +76,7 @@ impl Listing {
             Some(lease) => self.programs.add(
                 summary.silent_ms.is_some()
                     || summary.has_lost_standby
+                    || summary.room.has_problem()
                     || lease.repeated_failure(summary.now).is_some()
                     || summary.history_problem.is_some(),
                 || program_row(worker, summary, lease.clone()),
@@ -94,13 +96,14 @@ impl Listing {
             "Primary",
             "Standbys",
             "Ports",
-            "Retention",
+            "Commits",
+            "Retention window",
             "Size",
         ];
         let section = (rows.count > 0).then(|| {
             html!(
                 "<section><h2>Programs</h2>{}</section>",
-                rows.render(headers)
+                rows.render(&headers)
             )
         });
         html!(r#"<div id="programs">{}</div>"#, all(section))
@@ -127,17 +130,22 @@ impl Listing {
         let mut rows = Rows::default();
         for job in jobs.iter().filter(|job| self.jobs.contains(&job.name)) {
             let is_urgent = job.late.count + job.silent.count > 0 || job.space.is_tight();
-            rows.add(is_urgent, || job_row(job));
+            rows.add(is_urgent || job.down_ms.is_some(), || job_row(job));
         }
+        let (job_columns, worker_columns) = match jobs.iter().any(|job| job.has_checkpoints) {
+            true => (5, 5),
+            false => (3, 4),
+        };
         html!(
             r##"<section id="jobs"><form id="search" action="#jobs"><h2>Jobs and workers</h2>
 <input type="search" name="find" value="{}" placeholder="Search" aria-label="Search jobs and workers"></form>
 <form id="choose" action="#jobs">{}{}</form><div id="workers">{}</div></section>"##,
             self.find,
             remark,
-            rows.render(["Job", "Size", "Workers", "Late", "Recovery line"]),
-            self.workers
-                .render(["Worker", "Size", "Epoch", "Journals", "Newest checkpoint"]),
+            rows.render(&["Job", "Size", "Workers", "Late", "Recovery line"][..job_columns]),
+            self.workers.render(
+                &["Worker", "Size", "Epoch", "Journals", "Newest checkpoint"][..worker_columns]
+            ),
         )
     }
 }
@@ -170,7 +178,11 @@ fn job_row(job: &JobSummary) -> [Html; 5] {
             job.name
         ),
         job_size(job),
-        html!("{}", grouped(job.workers)),
+        html!(
+            "{}{}",
+            grouped(job.workers),
+            all(job.down_ms.map(|_| badge("warning", "gone")))
+        ),
         or_dash((job.late.count > 0).then(|| badge("warning", grouped(job.late.count)))),
         checkpoint(job.line),
     ]
@@ -219,13 +231,16 @@ fn reach((history, is_short): (&History, bool), now: u64) -> Option<Html> {
     ))
 }
 
-fn program_row(worker: &Worker, summary: &WorkerSummary<'_>, mut lease: Lease) -> [Html; 7] {
+fn program_row(worker: &Worker, summary: &WorkerSummary<'_>, mut lease: Lease) -> [Html; 8] {
     lease.drop_silent(summary.now);
     let lease = pb::Lease::from(lease);
     let (state, published) = (ProgramState::of(&lease, summary.now), listed(ports(&lease)));
     let tone = match state {
         ProgramState::Serving => "well",
-        ProgramState::Failing | ProgramState::Silent => "warning",
+        ProgramState::Failing
+        | ProgramState::Silent
+        | ProgramState::Blocked
+        | ProgramState::Full => "warning",
         _ => "",
     };
     let silent = summary
@@ -249,6 +264,8 @@ fn program_row(worker: &Worker, summary: &WorkerSummary<'_>, mut lease: Lease) -
     let standbys = (!lease.standbys.is_empty())
         .then(|| all(lease.standbys.iter().map(standby)))
         .or(lost);
+    let commits = commits(&lease, summary.now)
+        .map(|it| html!("{}<div><small>{}</small></div>", it.rate(), it.latencies()));
     let reach = summary.reach.and_then(|it| reach(it, summary.now));
     [
         name(worker, summary),
@@ -256,6 +273,7 @@ fn program_row(worker: &Worker, summary: &WorkerSummary<'_>, mut lease: Lease) -
         or_dash(holder),
         or_dash(standbys),
         or_dash(published),
+        or_dash(commits),
         or_dash(reach),
         size(summary.bytes),
     ]

@@ -1,7 +1,7 @@
 //! What a store holds that is written by following the changes only.
 
 use super::*;
-use crate::rules::{history::Item, job::Recovery, value};
+use crate::rules::{history::Item, job::Recovery, state::ClusterRecord, value};
 
 type Record = Vec<u8>;
 
@@ -14,6 +14,7 @@ pub(in crate::rules) struct Store {
     members: BTreeMap<NodeId, Record>,
     recoveries: BTreeMap<JobId, Record>,
     jobs: BTreeMap<JobId, Record>,
+    of_cluster: BTreeMap<JobId, Record>,
     pub(in crate::rules) bytes: BTreeMap<JournalId, Vec<u8>>,
 }
 
@@ -65,7 +66,9 @@ impl Store {
                 put(&mut self.members, node, record);
             }
             StoreChange::Job(id) => {
-                let records = if id >= Recovery::FIRST {
+                let records = if (ClusterRecord::BACKUPS..JobId::LIMITS).contains(&id) {
+                    &mut self.of_cluster
+                } else if id >= Recovery::FIRST {
                     &mut self.recoveries
                 } else {
                     &mut self.jobs
@@ -119,6 +122,9 @@ impl Store {
         }
         for (id, job, recovery) in all(&self.recoveries, value::decode_recovery) {
             state.put_recovery(id, job, recovery);
+        }
+        for (id, record) in all(&self.of_cluster, value::decode_cluster_record) {
+            state.put_cluster_record(id, record);
         }
         let records = self.histories.iter().map(|((worker, id), raw)| {
             value::history::decode(Item::of_key(*worker, *id).unwrap(), raw.clone().into()).unwrap()

@@ -75,7 +75,7 @@ impl Comparison {
                 }
                 Ok(())
             }
-            Some(Content::Record(_)) | None => {
+            Some(Content::Record(_) | Content::Written(_)) | None => {
                 Err(failed(&"the cluster sent file content of an unknown kind").into())
             }
         }
