@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Args;
 
 use crate::{
-    client::{Client, ClientError},
+    client::{Client, ClientError, ErrorKind},
     console::{
         Column, Context, Exit, Failure,
         arguments::FloorArguments,
@@ -22,7 +22,7 @@ use crate::{
 
 const ASK_EVERY: Duration = Duration::from_millis(500);
 
-/// Show what has happened: failovers, restarts, rollbacks, limits and leaders
+/// Show what has happened, such as failovers, and why
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -75,7 +75,15 @@ impl Events {
             after_revision: 0,
         };
         let client = context.client()?;
-        let mut listed = client.events(&request).await?;
+        let mut listed = client
+            .events(&request)
+            .await
+            .map_err(|error| match error.kind() {
+                ErrorKind::Unhealthy => {
+                    Failure::from(error).try_next("--stale, for the events that one server has")
+                }
+                _ => error.into(),
+            })?;
         let since_ms = match self.since {
             Some(When::Ago(ago)) => listed.now_unix_ms.saturating_sub(time::millis(ago)),
             Some(When::At(unix_ms)) => unix_ms,
@@ -85,6 +93,9 @@ impl Events {
             let end = it.outage.map_or(0, |it| it.to_unix_ms.unwrap_or(u64::MAX));
             it.unix_ms.max(end) >= since_ms
         });
+
+        // Some events are reported only after their end.
+        listed.events.sort_by_key(|it| it.unix_ms);
 
         if !self.follow {
             let rows = listed
@@ -126,10 +137,7 @@ async fn follow(
             };
             context.output.stream((line + "\n").as_bytes()).await?;
         }
-        last_id = listed
-            .events
-            .last()
-            .map_or(last_id, |it| it.id.max(last_id));
+        last_id = listed.events.iter().map(|it| it.id).fold(last_id, u64::max);
         request.after_revision = request.after_revision.max(listed.revision);
 
         listed = ask_again(context, client, &request).await?;

@@ -313,10 +313,17 @@ pub(crate) fn aligned(headers: &[&str], rows: &[Vec<String>]) -> String {
     text
 }
 
-/// Formats lines `NAME  value`.
+/// Formats lines `NAME  value`. A worker without a checkpoint gets no line about one.
 pub(crate) fn fields(fields: &[(&str, String)]) -> String {
-    let width = fields.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
-    let lines = fields.iter().map(|(name, value)| {
+    let fields = fields
+        .iter()
+        .filter(|(name, value)| *name != "checkpoint" || value != "-");
+    let width = fields
+        .clone()
+        .map(|(name, _)| name.len())
+        .max()
+        .unwrap_or(0);
+    let lines = fields.map(|(name, value)| {
         let name = name.to_uppercase();
         format!("{name:width$}  {}\n", plain(value))
     });

@@ -97,6 +97,7 @@ fn what(event: &Event) -> String {
         (Kind::Restart, _) if to.is_empty() => "restarted".into(),
         (Kind::Restart, _) => format!("restarted on {to}"),
         (Kind::Failover | Kind::Switchover, _) => format!("moved from {from} to {to}"),
+        (Kind::Failure, Cause::LeaseExpired) => "lost its primary".into(),
         (Kind::Failure, _) => format!("failed on {from}"),
         (Kind::Freeze, _) => format!("frozen on {from}"),
         (Kind::Rewind, _) if !event.worker.is_empty() => {

@@ -676,7 +676,7 @@ impl Group {
     /// # Errors
     /// When Raft has stopped.
     pub async fn transfer_leader(&self, to: NodeId, why: &str) -> Result<(), ProposeError> {
-        self.leader_contact.note_handover(why.into());
+        self.leader_contact.explain_handover(why);
         self.raft
             .trigger()
             .transfer_leader(to.0)

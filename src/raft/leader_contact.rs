@@ -28,8 +28,10 @@ struct Known {
     successor: Option<(LeaderId, NodeId, Instant)>,
     /// Has a clone for each vote that this node waits for.
     votes_awaited: Arc<()>,
-    /// Why this node hands over, or its leader does, and when that was said.
-    handover: Option<(String, Instant)>,
+    /// Why this node has last handed over.
+    hands_over_because: String,
+    /// The term of the last leader that has handed over to this node, and why it has.
+    handed_over: Option<(u64, String)>,
     /// The term in which this node has last led.
     led_in: Option<u64>,
     accession: Option<Accession>,
@@ -64,12 +66,11 @@ impl LeaderContact {
         let silence = known.heard_at.replace(at).map(|it| at - it);
         let was_lost = silence > Some(self.election_timeout * ELECTION_TIMEOUTS);
         if known.led_in.replace(term) != Some(term) || was_lost {
-            let handover = known.handover.take();
-            let handover = handover.filter(|(_, said)| at - *said < self.election_timeout);
+            let handover = known.handed_over.take().filter(|it| it.0 + 1 == term);
             known.accession = Some(Accession {
                 at,
                 silence,
-                handover: handover.map(|(why, _)| why),
+                handover: handover.map(|(_, why)| why),
             });
         }
     }
@@ -79,14 +80,17 @@ impl LeaderContact {
         self.known.lock().accession.take()
     }
 
-    /// Notes why this node hands over, or its leader does.
-    pub(super) fn note_handover(&self, why: String) {
-        self.known.lock().handover = Some((why, Instant::now())).filter(|it| !it.0.is_empty());
+    pub(super) fn explain_handover(&self, why: &str) {
+        why.clone_into(&mut self.known.lock().hands_over_because);
     }
 
     pub(super) fn why_handover(&self) -> String {
-        let handover = self.known.lock().handover.clone();
-        handover.map(|(why, _)| why).unwrap_or_default()
+        self.known.lock().hands_over_because.clone()
+    }
+
+    /// Notes that the leader of a term asks this node to follow it.
+    pub(super) fn note_handed_over(&self, term: u64, why: String) {
+        self.known.lock().handed_over = Some((term, why));
     }
 
     /// When the leader was last heard from; `None` when it never was.

@@ -355,7 +355,10 @@ impl pb::raft_server::Raft for RaftService {
         let request = request.into_inner();
         self.peers.check(request.header.as_ref())?;
         let from = vote_from_pb(request.from_leader).map_err(|e| bad(&e))?;
-        self.leader_contact.note_handover(request.why);
+        if request.to_node_id == self.peers.identity().node.0 {
+            self.leader_contact
+                .note_handed_over(from.leader_id.term, request.why);
+        }
         let transfer = TransferLeaderRequest::new(
             from,
             request.to_node_id,

@@ -36,9 +36,13 @@ class Ending(WithServers):
         self.resume()  # it runs, and does nothing
         for name, end in (ENDED | LOST).items():
             directory = str(self.top / name)
-            self.servers.start(sys.executable, "-c", BEGIN + end, name, directory).wait()
+            self.servers.start(
+                sys.executable, "-c", BEGIN + end, name, directory
+            ).wait()
             if name == "stopped":
                 self.servers.dos("job stop stopped")
+            if name == "returns":
+                self.servers.dos(f"restore returns/w --to {self.top}/restored")
         wait_until("the lost jobs are found", lambda: self.down() >= LOST.keys())
         self.assertEqual(self.down(), LOST.keys())
 

@@ -122,6 +122,8 @@ async fn every_command_answers_in_json() {
     assert_eq!(listed["members"].as_array().unwrap().len(), 4, "{listed}");
     let led = told.done("leader transfer", &["n3"], b"").await;
     assert_eq!(led["leader"], "n3", "{led}");
+    let listed = told.done("events", &[], b"").await;
+    assert!(listed["events"].is_array(), "{listed}");
     let left = told.done("member remove", &["n4"], b"").await;
     assert_eq!(left["members"].as_array().unwrap().len(), 3, "{left}");
 

@@ -9,7 +9,7 @@ use std::{
 
 use dos_cluster::{client::JobWorker, domain::WorkerRef};
 use pyo3::{
-    exceptions::{PyKeyboardInterrupt, PySystemExit},
+    exceptions::{PyException, PyKeyboardInterrupt, PySystemExit},
     prelude::*,
 };
 
@@ -43,6 +43,12 @@ impl Ending {
         // A forked process may have inherited the lock.
         let _entered = runtime().ok()?.enter();
         let is_on_purpose = is_on_purpose(exception);
+        // Ctrl-C reaches a coroutine as a cancellation, so the interpreter's exit must decide.
+        let is_failure =
+            exception.is_instance_of::<PyException>() || exception.is_instance_of::<PySystemExit>();
+        if !is_on_purpose && !is_failure {
+            return None;
+        }
         let mut open = open();
         open.get(&self.0)
             .filter(|it| Arc::ptr_eq(&it.0.0, &self.0))?;

@@ -10,7 +10,9 @@ use crate::{
         s3::{ARCHIVE_ADVICE, Bucket, Catalog, Condition, Decision, Pruned},
         workers::WorkerRow,
     },
-    console::{Column, Context, Exit, Failure, counted, fields, moment, or_dash, table},
+    console::{
+        Column, Context, Exit, Failure, counted, fields, moment, or_dash, output::relevant, table,
+    },
     domain::{ByteSize, ClusterId, NodeId},
     node::backup::OldCluster,
     volume::history::exact_time,
@@ -167,11 +169,14 @@ impl Summary {
             ("worker", |row| row.worker.clone()),
             ("checkpoint", |row| or_dash(row.checkpoint.as_ref())),
             ("files", |row| row.files.to_string()),
-            ("size", |row| ByteSize(row.bytes).to_string()),
+            ("journal length", |row| ByteSize(row.bytes).to_string()),
             ("result", result),
         ];
         match &self.workers {
-            Some(workers) => format!("{}\n{}", fields(&shown), table(workers, columns)),
+            Some(workers) => {
+                let columns = relevant(columns, workers.iter().any(|it| it.checkpoint.is_some()));
+                format!("{}\n{}", fields(&shown), table(workers, &columns))
+            }
             None => fields(&shown),
         }
     }

@@ -6,7 +6,10 @@ use serde::Serialize;
 use super::expiry;
 use crate::{
     cli::when,
-    console::{Column, Context, Exit, Failure, arguments::checkpoint_name, fields, or_dash, table},
+    console::{
+        Column, Context, Exit, Failure, arguments::checkpoint_name, fields, or_dash,
+        output::relevant, table,
+    },
     domain::JobName,
     pb,
     rules::history::UNDO,
@@ -98,7 +101,8 @@ impl Bookmark {
                 let savepoints = client.job_details(job).await?.savepoints;
                 let rows: Vec<_> = savepoints.into_iter().map(Row::from).collect();
                 let listed = serde_json::json!({ "bookmarks": rows });
-                context.output.show(&listed, |_| table(&rows, COLUMNS))?;
+                let columns = relevant(COLUMNS, rows.iter().any(|it| it.checkpoint.is_some()));
+                context.output.show(&listed, |_| table(&rows, &columns))?;
                 return Ok(Exit::Done);
             }
         };

@@ -534,7 +534,7 @@ fn text(summary: &Summary) -> String {
         ("checkpoint", or_dash(summary.checkpoint.as_ref())),
         ("files", summary.files.to_string()),
         (
-            "bytes",
+            "downloaded",
             format!("{} in {} ms", ByteSize(fetched.sum()), summary.elapsed_ms),
         ),
     ];
@@ -548,13 +548,14 @@ fn text(summary: &Summary) -> String {
     let columns: &[Column<JournalRow>] = &[
         ("journal", |row| row.journal.clone()),
         ("kind", |row| row.kind.to_owned()),
-        ("size", |row| ByteSize(row.bytes).to_string()),
+        ("tail", |row| row.bytes.to_string()),
         ("records", |row| {
             or_dash((row.kind != JournalKind::Raw.as_str()).then_some(row.records))
         }),
         ("from", |row| {
             let members = row.members.iter();
-            let members = members.map(|(address, bytes)| format!("{address}={bytes}"));
+            let members =
+                members.map(|(address, bytes)| format!("{address} ({})", ByteSize(*bytes)));
             members.collect::<Vec<_>>().join(" ")
         }),
     ];

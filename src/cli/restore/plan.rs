@@ -7,7 +7,7 @@ use serde::Serialize;
 use crate::{
     client::restore::{PlannedJournal, RestorePlan},
     console::{Column, Context, Exit, Failure, fields, or_dash, table},
-    domain::{ByteSize, WorkerRef},
+    domain::WorkerRef,
 };
 
 #[derive(Debug, Serialize)]
@@ -135,7 +135,7 @@ fn text(plan: &Plan) -> String {
     let columns: &[Column<Row>] = &[
         ("journal", |row| row.journal.clone()),
         ("kind", |row| row.kind.to_owned()),
-        ("size", |row| ByteSize(row.bytes).to_string()),
+        ("tail", |row| row.bytes.to_string()),
         ("cut at", |row| or_dash(row.cut_at)),
     ];
     let mut shown = format!("{header}\n{}", table(&plan.journals, columns));

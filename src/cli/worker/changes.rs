@@ -22,7 +22,8 @@ Examples:
 Each line shows the --at value that restores the files as they were just before that change.
 Writes are grouped into versions: a new one begins when the file is emptied, or after a pause of
 two seconds (two minutes, once it is an hour old). THIS VERSION is the --at value that gets it
-back. The command reads all history that is still exact, as `worker show` reports it.")]
+back. Rewinds are listed by `dos-cluster events`. The command reads all history that is still
+exact, as `worker show` reports it.")]
 pub(super) struct Changes {
     /// The worker
     #[arg(value_name = "JOB/WORKER")]

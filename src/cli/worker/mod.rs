@@ -347,11 +347,11 @@ async fn rm(
     let client = context.client()?;
     let (stat, name) = (&find(&client, worker, "remove").await?, worker.to_string());
     let checkpoint = match stat.newest_checkpoint.map(checkpoint_name) {
-        Some(name) => format!("its newest checkpoint is {name}"),
-        None => "no checkpoint".to_owned(),
+        Some(name) => format!(", and its newest checkpoint is {name}"),
+        None => String::new(),
     };
     let lost = format!(
-        "{} with {}, and {checkpoint}",
+        "{} with {}{checkpoint}",
         counted(u64::from(stat.journals), "journal"),
         ByteSize(stat.bytes)
     );

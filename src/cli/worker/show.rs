@@ -355,7 +355,7 @@ fn text(shown: &Shown, silent: &str, load: Vec<(&'static str, String)>) -> Strin
         }));
     } else {
         lines.push(("journals", row.journals.to_string()));
-        lines.extend(row.newest_checkpoint.clone().map(|it| ("checkpoint", it)));
+        lines.push(("checkpoint", or_dash(row.newest_checkpoint.as_ref())));
     }
     lines.push(("size", format!("{} on each server", ByteSize(row.bytes))));
     lines.extend(shown.history.iter().flat_map(History::lines));

@@ -65,7 +65,6 @@ fields! { |it|
     pb::FileUsage = pb::FileUsage: *it, Ok(it);
     pb::HostState = pb::HostState: *it, Ok(it);
     pb::Interruption = pb::Interruption: it.clone(), Ok(it);
-    pb::FinishedWorker = pb::FinishedWorker: it.clone(), Ok(it);
     pb::Control = pb::Control: it.clone(), Ok(it);
     pb::Copies = pb::Copies: it.clone(), Ok(it);
     Epoch = u64: it.0, Ok(Self(it));

@@ -1,5 +1,5 @@
 //! Records, while this member leads, the [events](crate::rules::events) that no other command shows: changes of the leader and the
-//! members, limits that are reached, and jobs that have lost all their workers. It proposes nothing while nothing changes.
+//! members, limits that are reached, and primaries and workers that are lost. It proposes nothing while nothing changes.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -21,6 +21,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 const LOOK_AT_WORKERS_EVERY: Duration = Duration::from_secs(2);
 /// A job at its limit takes a few writes whenever some history is dropped. Such a short relief does not end its event.
 const RELIEF_MIN: Duration = Duration::from_secs(3);
+/// After an outage of the cluster every lease has run out, and its primary needs a moment to renew it.
+const SILENCE_MIN: Duration = Duration::from_secs(4);
 const RECORD_WITHIN: Duration = Duration::from_secs(5);
 
 /// Looks for news as long as `active` runs.
@@ -94,6 +96,8 @@ struct Observer {
     limits: Differences,
     lost_workers: Differences,
     looked_at_workers: Option<Instant>,
+    /// Since when each lease that has run out was seen with its revision.
+    silences: BTreeMap<(u64, u64), Instant>,
 }
 
 impl Observer {
@@ -125,12 +129,36 @@ impl Observer {
             let delay = context.config.worker_late_after.unwrap_or(Duration::MAX);
             let (lost, delays) = (lost_jobs(view).await, (delay, Duration::ZERO));
             due.extend(self.lost_workers.due(view, Kind::WorkersDown, lost, delays));
+            due.extend(self.silent_primaries(view, context.now()).await);
         }
         for news in due {
             if !record(context, active, news).await {
                 return;
             }
         }
+    }
+
+    async fn silent_primaries(
+        &mut self,
+        view: &StateView,
+        now_unix_ms: u64,
+    ) -> Vec<(News, Instant)> {
+        let before = std::mem::take(&mut self.silences);
+        all_workers::for_each(view, |state, worker| {
+            let lease = state.lease(worker.id).filter(|_| worker.is_in_roster());
+            if let Some(lease) = lease.filter(|it| it.has_unlisted_silence(now_unix_ms)) {
+                let key = (worker.id.0, lease.revision);
+                self.silences
+                    .insert(key, before.get(&key).copied().unwrap_or_else(Instant::now));
+            }
+        })
+        .await;
+        let due = self
+            .silences
+            .iter()
+            .filter(|it| it.1.elapsed() >= SILENCE_MIN);
+        due.map(|(&(worker, revision), at)| (News::Silence(pb::Silence { worker, revision }), *at))
+            .collect()
     }
 }
 

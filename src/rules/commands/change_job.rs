@@ -69,7 +69,7 @@ impl State {
                 self.list_rollback(job, (&plan, &target), by, changes);
                 self.roll_back_job(job, (plan, target.worker.as_deref()), by, changes);
             }
-            Some(Plan::Finished(worker)) => self.note_finished(job, worker, changes),
+            Some(Plan::Finished(worker)) => self.note_finished(job, &worker, changes),
             Some(Plan::Add(new)) => self.add_savepoint(job, new, changes),
             Some(Plan::Remove(old)) => self.remove_savepoint(job, &old, changes),
             Some(Plan::Stop(rewind)) => self.control_programs(job, (rewind, true), by, changes)?,

@@ -103,6 +103,7 @@ impl State {
         self.note_journal_opened(journal.owner, open, changes);
         self.rejoin(journal.owner, changes);
         self.note_writing(journal.owner, changes);
+        self.note_unfinished(journal.owner, changes);
         self.put_journal(journal);
         changes.push(StoreChange::Journal(id));
         Ok(Outcome::JournalOpened(OpenedJournal {

@@ -3,7 +3,7 @@
 use super::Outcome;
 use crate::{
     domain::{
-        NodeId,
+        NodeId, WorkerId,
         wire::{CodecError, required},
     },
     pb::{self, Event, EventCause as Cause, EventKind as Kind, record_event::News},
@@ -29,6 +29,10 @@ impl State {
         match &it.news {
             News::Condition(condition) => {
                 self.list_condition(condition, now, changes);
+                return Outcome::Recorded;
+            }
+            News::Silence(silence) => {
+                self.list_silence(WorkerId(silence.worker), silence.revision, changes);
                 return Outcome::Recorded;
             }
             News::Leadership(new) if listed.leadership.as_ref().map(|it| it.id) != Some(new.id) => {

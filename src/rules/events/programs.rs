@@ -50,10 +50,24 @@ impl Lease {
         record.entry(record.running)
     }
 
+    fn is_listed_as_lost(&self) -> bool {
+        (self.interruption.as_ref()).is_some_and(|it| it.cause() == Cause::LeaseExpired)
+    }
+
+    /// Whether its primary is silent, and the events do not say so yet.
+    pub(crate) fn has_unlisted_silence(&self, now_unix_ms: u64) -> bool {
+        self.holder.as_ref().is_some_and(|it| it.lease_ms > 0)
+            && !self.is_renewed(now_unix_ms)
+            && !self.is_stopped()
+            && !self.is_listed_as_lost()
+    }
+
     /// Whether clients notice when its program is gone. Otherwise that is a task which runs now and then.
     fn is_service(&self, primary: &Runner) -> bool {
         let program = self.copies.as_ref().and_then(|it| it.program.as_ref());
-        primary.guarded || program.is_some_and(|it| !it.addresses.is_empty())
+        primary.guarded
+            || !self.standbys.is_empty()
+            || program.is_some_and(|it| !it.addresses.is_empty())
     }
 }
 
@@ -72,6 +86,10 @@ impl State {
         let after = self.leases[&id].holder.clone();
         self.list_max_size(id, (before, after.as_ref()), now, changes);
         if before.map(|it| it.id) == after.as_ref().map(|it| it.id) {
+            // A primary that was listed as lost is back.
+            if before != after.as_ref() && self.leases[&id].is_listed_as_lost() {
+                self.end_interruption(id, now, changes);
+            }
             return;
         }
 
@@ -89,6 +107,32 @@ impl State {
         }
         if let Some(new) = new {
             self.list_new_primary(id, new, now, changes);
+        }
+    }
+
+    /// Lists that the primary is lost, if it has not renewed the lease since that had this revision.
+    pub(in crate::rules) fn list_silence(
+        &mut self,
+        id: WorkerId,
+        revision: u64,
+        changes: &mut Vec<StoreChange>,
+    ) {
+        let lease = self
+            .lease(id)
+            .filter(|it| it.revision == revision && it.has_unlisted_silence(u64::MAX));
+        if let Some(primary) = lease.and_then(|it| it.holder.clone()) {
+            self.blame(
+                id,
+                &primary,
+                Cause::LeaseExpired,
+                primary.seen_unix_ms,
+                changes,
+            );
+            let event = Event {
+                from: primary.host,
+                ..Event::new(Kind::Failure, Cause::LeaseExpired, primary.seen_unix_ms)
+            };
+            self.add_outage(id, event, changes);
         }
     }
 
@@ -253,13 +297,18 @@ impl State {
         };
         let (by, now) = (&order.by, order.at_unix_ms);
         let (kind, cause) = match (before.stopped, order.stopped) {
+            // A task that does not run at the moment has no outage.
+            (false, true) if lease.holder.is_none() && lease.interruption.is_none() => {
+                let event = Event::requested(Kind::Stop, by, now);
+                return self.add_event(event.of(&self.workers[&id].name), changes);
+            }
             (false, true) => (Kind::Stop, Cause::Stopped),
             (true, false) => {
                 let event = Event::requested(Kind::Start, by, now);
                 return self.add_event(event.of(&self.workers[&id].name), changes);
             }
             (false, false)
-                if order.restart_epoch > before.restart_epoch && lease.holder.is_some() =>
+                if order.restart_epoch > before.restart_epoch && lease.is_renewed(now) =>
             {
                 (Kind::Restart, Cause::Requested)
             }
@@ -334,8 +383,10 @@ impl State {
         let Some(lease) = self.leases.get_mut(&id).filter(|_| is_listed) else {
             return;
         };
+        // The operator may have acted because the primary was lost.
+        let lost = (lease.holder.as_ref()).filter(|_| !lease.is_renewed(since_unix_ms));
         let it = lease.interruption.get_or_insert(Interruption {
-            since_unix_ms,
+            since_unix_ms: lost.map_or(since_unix_ms, |it| it.seen_unix_ms.min(since_unix_ms)),
             ..Interruption::default()
         });
         (it.cause, it.detail, it.epoch) = (cause.into(), bounded(detail), epoch);

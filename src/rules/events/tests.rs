@@ -108,6 +108,23 @@ fn an_outage_lasts_from_the_last_renewal_until_the_next_program_serves() {
 }
 
 #[test]
+fn a_primary_without_a_successor_is_listed_once_until_it_is_back() {
+    let mut hosts = Hosts::new();
+    hosts.lease(1, Action::Renew(true), 50);
+    let (worker, revision) = (1, hosts.0.index);
+    let silence = Command::RecordEvent(RecordEvent {
+        at_unix_ms: 900,
+        news: pb::record_event::News::Silence(pb::Silence { worker, revision }),
+    });
+    hosts.0.accept(&silence);
+    hosts.0.accept(&silence);
+    hosts.lease(1, Action::Renew(true), 1000);
+    hosts.0.accept(&silence);
+    let failure = (Kind::Failure, Cause::LeaseExpired, Some((50, Some(1000))));
+    assert_eq!(hosts.listed(), [failure]);
+}
+
+#[test]
 fn a_program_that_fails_twice_has_one_outage_and_a_repeated_report_no_event() {
     let mut hosts = Hosts::new();
     hosts.fail(10);

@@ -1,41 +1,40 @@
 //! Tells a job whose workers have ended on purpose from one whose workers are lost.
 
+use super::{has, sorted};
 use crate::{
-    domain::JobName,
+    domain::{JobName, WorkerId},
     pb::FinishedWorker,
     rules::{State, StoreChange, Worker},
 };
 
-impl FinishedWorker {
-    fn is(&self, worker: &Worker) -> bool {
-        (self.name.as_str(), self.epoch) == (worker.name.worker.as_str(), worker.epoch.0)
-    }
-}
-
 impl State {
-    /// Also forgets the workers that were resumed or removed since they finished.
     pub(in crate::rules) fn note_finished(
         &mut self,
         job: &JobName,
-        new: FinishedWorker,
+        new: &FinishedWorker,
         changes: &mut Vec<StoreChange>,
     ) {
+        let known = &self.recovery(job).finished;
+        let is_new = |it: &Worker| it.name.worker.as_str() == new.name && it.epoch.0 == new.epoch;
         let finished = self
             .roster_of(job)
-            .filter(|it| new.is(it) || self.has_finished(it));
-        let finished = Vec::from_iter(finished.map(|it| FinishedWorker {
-            name: it.name.worker.to_string(),
-            epoch: it.epoch.0,
-        }));
-        if finished != self.recovery(job).finished {
+            .filter(|it| is_new(it) || has(known, it.id));
+        let finished = sorted(finished.map(|it| it.id));
+        if finished != *known {
             self.change_recovery(job, changes, |it| it.finished = finished);
         }
     }
 
-    fn has_finished(&self, worker: &Worker) -> bool {
-        let all = &self.recovery(&worker.name.job).finished;
-        all.binary_search_by_key(&worker.name.worker.as_str(), |it| &it.name)
-            .is_ok_and(|place| all[place].is(worker))
+    /// A worker that opens a journal runs again. A restore or a rollback does not make it run.
+    pub(in crate::rules) fn note_unfinished(
+        &mut self,
+        id: WorkerId,
+        changes: &mut Vec<StoreChange>,
+    ) {
+        let job = self.workers[&id].name.job.clone();
+        if has(&self.recovery(&job).finished, id) {
+            self.change_recovery(&job, changes, |it| it.finished.retain(|it| *it != id));
+        }
     }
 
     /// Whether no worker of a library's job runs, although the job is neither stopped nor finished.
@@ -47,6 +46,6 @@ impl State {
         recovery.resumes_itself
             && recovery.stop.is_none()
             && !self.roster_of(job).any(runs)
-            && !self.roster_of(job).all(|it| self.has_finished(it))
+            && !self.roster_of(job).all(|it| has(&recovery.finished, it.id))
     }
 }

@@ -80,8 +80,8 @@ pub(crate) struct Recovery {
     pub(crate) is_independent: bool,
     /// The workers resume through a library, so nobody has to restore them.
     pub(crate) resumes_itself: bool,
-    /// Sorted by name.
-    finished: Vec<pb::FinishedWorker>,
+    /// The workers that have ended on purpose, and have opened no journal since.
+    finished: Vec<WorkerId>,
     /// Who has stopped the job, until it is started again.
     pub(crate) stop: Option<TakeoverInfo>,
     /// The last rollback of the whole job.

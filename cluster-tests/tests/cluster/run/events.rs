@@ -168,36 +168,29 @@ async fn each_fault_is_listed_with_its_cause_and_outlives_the_servers() {
             .is_some()
     );
     cluster.nodes[lost].start();
+    cluster.ready().await;
     let new = cluster.add_node();
     cluster.answers(new).await;
-    cluster.ready().await;
     operator
         .sh(&format!("$BIN join {}", cluster.nodes[new].address()))
         .await;
     found.next(&cluster, "member", "n4 was added").await;
 
     phase("all servers restart");
-    let last = events(&cluster, &[]).await.len();
+    let before = events(&cluster, &[]).await;
+    let is_new = |it: &&Value| before.iter().all(|old| old["id"] != it["id"]);
     cluster.kill9_all();
     cluster.start_all();
-    eventually("the new leader is listed", WITHIN, async || {
+    let leader = eventually("the new leader is listed", WITHIN, async || {
         let all = events(&cluster, &[]).await;
         assert!(found.0.iter().all(|it| all.contains(it)), "{all:#?}");
-        check(
-            all[last..]
-                .iter()
-                .any(|it| it["cause"] == "servers_started"),
-            String::new,
-        )
+        let leader = all.iter().filter(is_new).find(|it| it["kind"] == "leader");
+        leader.cloned().ok_or_else(String::new)
     })
     .await;
-    follower.says_again("servers_started", 2).await;
-    assert!(
-        found
-            .0
-            .iter()
-            .all(|it| follower.said().contains(&it.to_string()))
-    );
+    for event in found.0.iter().chain([&leader]) {
+        follower.says(&format!("\"id\":{},", event["id"])).await;
+    }
 
     let of_job = events(&cluster, &["pay"]).await;
     assert!(
@@ -258,6 +251,8 @@ async fn a_program_whose_gate_holds_everything_back_does_not_count_as_serving() 
     let run = a.start(&format!(
         "$RUN --publish {public}={own} --http-listen {probe} -- python3 -m http.server --bind 127.0.0.1 {port}"
     ));
+    a.sh("until $BIN worker show shop/db; do sleep 0.1; done")
+        .await;
     serves_on(&cluster, "host1").await;
     a.sh("$BIN job set shop --max-bytes 8MiB").await;
     let writer = a.start(&format!("sh -c '{}'", noise("f", 30, 1)));

@@ -152,10 +152,10 @@ async fn one_removed_file_is_found_and_copied() {
         .await;
     assert_eq!(
         listed,
-        "created up/a\nrenamed new up/a\nremoved up/a\nrenamed up down\n"
+        "created up/a\nwritten up/a\nrenamed new up/a\nremoved up/a\nrenamed up down\n"
     );
     let copies = format!(
-        "for at in $({changes} '.changes[1,2].before'); do {COPY} --at $at --path up/a --to out >&2; find out -type f; cat out/up/a; rm -r out; done"
+        "for at in $({changes} '.changes[2,3].before'); do {COPY} --at $at --path up/a --to out >&2; find out -type f; cat out/up/a; rm -r out; done"
     );
     assert_eq!(a.sh(&copies).await, "out/up/a\n1\nout/up/a\n2\n");
     a.fails(

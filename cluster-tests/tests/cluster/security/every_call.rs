@@ -27,7 +27,7 @@ use super::{admin, files::forge, secured};
 // What the manual allows, by a part of the call's path.
 const PROBE: &str = "Health/Check";
 const ANY_ROLE: &str = "Health/ ServerReflection/ Cluster/Status";
-const LISTS: &str = "/List /Scan /Stat /WatchEndpoints WorkerWatches/ /Locate Line";
+const LISTS: &str = "/List /Scan /Stat /WatchEndpoints WorkerWatches/ /Locate Line Jobs/Events";
 const WRITES: &str = "Journals/ Checkpoints/ Workers/Open Workers/Takeover Workers/SetEndpoint Workers/ChangeLease Workers/Report Workers/Bookmark Workers/Control Workers/NoteDeploy Workers/RecordDeploy Jobs/JoinRollback";
 const CLIENT_PORT: &str = "Journals/ Checkpoints/ Workers/ WorkerWatches/ Jobs/ Backups/ Cluster/";
 

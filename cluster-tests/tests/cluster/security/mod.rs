@@ -62,6 +62,27 @@ async fn audited(cluster: &TestCluster, words: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_writer_sees_only_the_events_of_its_job() {
+    let cluster = secured(1).await;
+    let writer = cluster.certs().issue("w", "writer --job orders");
+    for job in ["orders", "payroll"] {
+        for line in [format!("worker open {job}/w"), format!("job stop {job}")] {
+            let _ = admin(&cluster, &line).await.done();
+        }
+    }
+    let listed = run_as(&cluster, &writer, "events -o json")
+        .await
+        .done()
+        .json();
+    assert_eq!(listed["events"].as_array().unwrap().len(), 1, "{listed}");
+    assert_eq!(listed["events"][0]["job"], "orders");
+    let _ = run_as(&cluster, &writer, "events payroll")
+        .await
+        .exits_with(4, &["permission denied"]);
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_writer_cannot_raise_its_limit() {
     let cluster = secured(1).await;
     let writer = cluster.certs().issue("w", "writer --job orders");

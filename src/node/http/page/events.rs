@@ -28,6 +28,7 @@ pub(super) fn newest(context: &NodeContext, find: &str) -> Html {
         }
     }
 
+    rows.sort_by_key(|it| std::cmp::Reverse(it.at_unix_ms));
     let cells = rows.iter().map(|it| {
         let tone = if it.is_ongoing { "warning" } else { "" };
         [
