@@ -275,15 +275,23 @@ class ExactlyOnce(unittest.TestCase):
         self.servers.dos("job list --timeout 60s")
         self.start("w1", "w2")
 
+    def await_the_archive(self) -> None:
+        status = json.loads(self.servers.dos("status -o json"))
+        applied = status["nodes"][0]["applied_index"]
+
+        def has_all() -> bool:
+            now = json.loads(self.servers.dos("status -o json"))
+            uploads = now["archive"]["uploads"] or {"applied_index": 0}
+            return uploads["applied_index"] >= applied and not uploads["behind_workers"]
+
+        wait_until("the archive has caught up", has_all)
+
     def test_a_read_that_is_under_way_goes_on_in_the_restored_cluster(self) -> None:
         """That cluster has the same count of truncations, and fewer bytes."""
         self.start("w1", "w2", "consumer")
         self.aim_at(1)
         self.reach(1)
-        wait_until(
-            "the archive has a checkpoint",
-            lambda: "checkpoint" in self.servers.dos("backup list archive"),
-        )
+        self.await_the_archive()
         for goal in range(20, 140, 20):
             self.aim_at(goal)
             self.reach(goal - 12)
