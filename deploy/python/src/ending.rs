@@ -52,7 +52,8 @@ impl Ending {
         let mut open = open();
         open.get(&self.0)
             .filter(|it| Arc::ptr_eq(&it.0.0, &self.0))?;
-        Some(open.remove(&self.0)?.1).filter(|_| is_on_purpose)
+        let (_, report) = open.remove(&self.0)?;
+        is_on_purpose.then_some(report)
     }
 }
 
