@@ -43,7 +43,7 @@ async fn a_small_disk_does_not_make_a_restore_ignore_its_member() {
     .await;
     let size = b
         .sh(&format!(
-            "{RESTORE} /srv/out --copy | grep >&2 '^BYTES *16[.]'; wc -c < /srv/out/f"
+            "{RESTORE} /srv/out --copy | grep >&2 '^DOWNLOADED *16[.]'; wc -c < /srv/out/f"
         ))
         .await;
     assert_eq!(size, format!("{}\n", 16 << 20));
