@@ -62,12 +62,8 @@ pub(crate) struct Lease {
 impl Lease {
     /// Whether the holder has last reported that its program serves.
     pub(in crate::rules) fn serves(&self) -> bool {
-        let program = self.copies.as_ref().and_then(|it| it.program.as_ref());
-        program
-            .zip(self.holder.as_ref())
-            .is_some_and(|(it, holder)| {
-                it.runner == holder.id && it.stage() >= pb::ProgramStage::Serving
-            })
+        let program = || self.copies.as_ref()?.program_of(self.holder.as_ref()?.id);
+        program().is_some_and(pb::ProgramState::serves)
     }
 
     pub(crate) fn is_stopped(&self) -> bool {
@@ -166,17 +162,28 @@ impl Lease {
     }
 }
 
+impl pb::Copies {
+    /// The last report on the program, if this runner has made it.
+    fn program_of(&self, runner: u64) -> Option<&pb::ProgramState> {
+        self.program.as_ref().filter(|it| it.runner == runner)
+    }
+}
+
+impl pb::ProgramState {
+    fn serves(&self) -> bool {
+        self.stage() >= pb::ProgramStage::Serving
+    }
+}
+
 impl pb::Lease {
     /// What the present holder has reported of its program.
     pub(crate) fn program(&self) -> Option<&pb::ProgramState> {
-        let program = self.copies.as_ref()?.program.as_ref()?;
-        (self.holder.as_ref()?.id == program.runner).then_some(program)
+        self.copies.as_ref()?.program_of(self.holder.as_ref()?.id)
     }
 
     /// Whether the holder has last reported that its program serves.
     pub(crate) fn serves(&self) -> bool {
-        self.program()
-            .is_some_and(|it| it.stage() >= pb::ProgramStage::Serving)
+        self.program().is_some_and(pb::ProgramState::serves)
     }
 
     /// The holder, unless its lease has run out by this clock. That is good enough for people, and for nothing else.

@@ -42,7 +42,7 @@ impl Room {
         Self {
             blocked: state.is_blocked.then(|| host.clone()),
             tight,
-            differing: listed(max_sizes(hosts)).filter(|_| differs),
+            differing: differs.then(|| listed(max_sizes(hosts))).flatten(),
         }
     }
 
