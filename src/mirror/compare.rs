@@ -16,6 +16,9 @@ use crate::{
     env::fs::File,
 };
 
+/// Most threads that read one file while the mirror waits for the result.
+const THREADS: usize = 4;
+
 impl FileMirror {
     /// Makes sure that the file begins with everything that the cluster has. What this mirror has sent or compared before is not
     /// compared again: [`Recheck`](super::recheck::Recheck) reads it again.
@@ -75,7 +78,7 @@ impl FileMirror {
         let known = known.filter(|known| known.end <= found.tail)?;
         let done = |end| self.board.compared(name, end, found.tail);
         // Whatever is wrong with the file, the comparison with the journal will tell.
-        let sent = find(file, known, done).await.ok().flatten()?;
+        let sent = find(file, known, THREADS, done).await.ok().flatten()?;
         Some((found.history, sent))
     }
 
@@ -83,7 +86,7 @@ impl FileMirror {
     pub(super) async fn check_copy(&mut self, sent: Checksum) -> Result<(), MirrorFault> {
         let (file, name) = (self.open_file()?, &self.journal.journal);
         let done = |end| self.board.compared(name, end, sent.end);
-        let found = find(&file, sent, done).await;
+        let found = find(&file, sent, THREADS, done).await;
         self.hold_to(found.map(|found| found.is_some()))
     }
 

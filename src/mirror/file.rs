@@ -22,6 +22,7 @@ use crate::{
         },
         retry::Backoff,
     },
+    codec::wire,
     domain::{Epoch, JournalKind, JournalRef, Offset, Rejected, Writer},
     env::{
         fs::{self, File, Metadata},
@@ -92,6 +93,8 @@ pub(super) struct FileMirror {
     pub(super) stop: watch::Receiver<bool>,
     pub(super) slots: Arc<Slots>,
     pub(super) board: Arc<Board>,
+    /// The journal, if it need not be opened unless the file has changed.
+    pub(super) complete: Option<RemoteJournal>,
     /// The file that was opened first. If another one takes its name, that is not mirrored.
     pub(super) id: Option<FileId>,
     /// What of the file is in the journal.
@@ -114,6 +117,8 @@ pub(super) struct History {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RemoteJournal {
     pub(super) history: History,
+    /// `None` if the journal does not exist.
+    pub(super) kind: Option<JournalKind>,
     pub(super) tail: Offset,
     pub(super) writer: Writer,
     pub(super) appending: bool,
@@ -127,6 +132,7 @@ impl RemoteJournal {
                 journal: stat.id,
                 cuts: stat.cuts,
             },
+            kind: wire::kind_from_pb(stat.kind).ok(),
             tail: Offset(stat.tail),
             writer: Writer(stat.token.map_or(0, |token| token.writer)),
             appending: stat.appending,
@@ -177,7 +183,22 @@ impl FileMirror {
         self.once || *self.stop.borrow()
     }
 
+    /// Whether the file has exactly the bytes of its complete journal.
+    async fn is_unchanged(&mut self) -> Result<bool, MirrorFault> {
+        let Some(found) = self.complete else {
+            return Ok(false);
+        };
+        let _slot = self.slots.take().await; // bounds the open files
+        self.board.durable(&self.journal.journal, found.tail);
+        let (_, _, length) = self.check_against(&found).await?;
+        Ok(length == found.tail && !self.recheck.looks_changed())
+    }
+
     async fn take_turns(&mut self) -> Result<(), MirrorFault> {
+        if self.is_unchanged().await? {
+            self.board.unchanged(&self.journal.journal);
+            return Ok(());
+        }
         loop {
             let slot = self.slots.take().await;
             let feed = self.open().await?;
@@ -259,10 +280,7 @@ impl FileMirror {
             let found = self.look().await?;
             self.board.durable(&self.journal.journal, found.tail);
             if !found.appending || self.steal {
-                let file = self.open_file()?;
-                let sent = self.compare(&file, &found).await?;
-                let length = self.look_at().await?;
-                self.sendable(&file, length).await?;
+                let (file, sent, _) = self.check_against(&found).await?;
                 match self.open_stream(&found).await {
                     Ok(stream) => {
                         self.note_new_journal(&found).await;
@@ -289,6 +307,18 @@ impl FileMirror {
             }
             time::sleep(LOOK_AGAIN).await;
         }
+    }
+
+    /// Opens the file, which must be able to continue the journal. Also returns what the journal has of it, and its length.
+    async fn check_against(
+        &mut self,
+        found: &RemoteJournal,
+    ) -> Result<(Arc<File>, Sent, Offset), MirrorFault> {
+        let file = self.open_file()?;
+        let sent = self.compare(&file, found).await?;
+        let length = self.look_at().await?;
+        self.sendable(&file, length).await?;
+        Ok((file, sent, length))
     }
 
     /// The current state of the journal in the cluster, and whether somebody is writing it.

@@ -9,7 +9,7 @@ use super::{
     audit::Audit,
     epoch,
     fault::{MirrorError, MirrorFault, no_file},
-    file::{FileId, FileMirror, Seen},
+    file::{FileId, FileMirror, RemoteJournal, Seen},
     gone::{GoneFile, missing},
     names::{NamePattern, Named, named, shown},
     recheck::Recheck,
@@ -17,7 +17,7 @@ use super::{
     slots::Slots,
     status::{Board, FilePhase, MirrorSnapshot},
     stopped,
-    sums::SentSums,
+    sums::{Line, SentSums},
 };
 use crate::{
     client::{Client, ClientError, retry::Backoff},
@@ -56,6 +56,8 @@ pub(super) struct DirScanner {
     rechecks: Arc<Slots>,
     /// All files, including those whose mirror has stopped, so that they are not started again.
     files: BTreeMap<JournalName, watch::Sender<Option<Seen>>>,
+    /// The journals that need not be opened, until their files' tasks begin.
+    complete: BTreeMap<JournalName, RemoteJournal>,
     tasks: JoinSet<Result<(), MirrorFault>>,
     /// The next audit, with the status before it. A task of its own, so that an outage does not delay the scans.
     audits: JoinSet<(MirrorSnapshot, Result<Audit, ClientError>)>,
@@ -95,6 +97,7 @@ impl DirScanner {
             slots: Arc::new(Slots::new(STREAMS_MAX)),
             rechecks: Arc::new(Slots::new(1)),
             files: BTreeMap::new(),
+            complete: BTreeMap::new(),
             tasks: JoinSet::new(),
             audits: JoinSet::new(),
         }
@@ -136,6 +139,9 @@ impl DirScanner {
         }
         self.board.idle(None);
         let worker = self.open_worker().await?;
+        if self.options.once && !self.options.steal {
+            self.find_complete(&scan, &worker).await?;
+        }
         self.take_in(scan, &worker);
         if let Some(watch) = &watch {
             self.follow(watch, directory, &worker).await?;
@@ -149,6 +155,31 @@ impl DirScanner {
             let audit = Audit::of(&self.client, &self.options.worker).await?;
             self.settle(MirrorSnapshot::default(), &audit, &worker)
                 .await?;
+        }
+        Ok(())
+    }
+
+    /// Finds the journals that are as long as their files, and that nobody has opened since a mirror of this directory. To open
+    /// them would cost two commits each, and fence nobody else.
+    async fn find_complete(&mut self, scan: &Scan, worker: &Worker) -> Result<(), ClientError> {
+        let audit = Audit::of(&self.client, &self.options.worker).await?;
+        let mut opened_kinds = Vec::new();
+        for (name, found) in audit.journals {
+            let Some((kind, seen)) = scan.files.get(&name) else {
+                continue;
+            };
+            let kind = self.options.kind.unwrap_or(*kind);
+            let is_own = |line: Line| line.writer == Some(found.writer) && !found.appending;
+            let is_complete = audit.cluster == worker.cluster
+                && (found.kind, found.tail) == (Some(kind), seen.length)
+                && worker.sums.get(&name, found.history).is_some_and(is_own);
+            // IMPORTANT: one journal of each kind is opened all the same. The cluster then refuses a worker that was taken over or
+            // stopped by now, and otherwise notes that it runs.
+            if is_complete && opened_kinds.contains(&kind) {
+                self.complete.insert(name, found);
+            } else if is_complete {
+                opened_kinds.push(kind);
+            }
         }
         Ok(())
     }
@@ -469,6 +500,7 @@ impl DirScanner {
             stop: self.stop.clone(),
             slots: self.slots.clone(),
             board: self.board.clone(),
+            complete: self.complete.remove(&name),
             id: None,
             sent: None,
             recheck: Recheck::new(self.rechecks.clone()),

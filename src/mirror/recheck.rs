@@ -6,14 +6,13 @@
 //! A write through a mapping may change no timestamp: on tmpfs none does, and elsewhere only the first to a clean page. So a file
 //! that looks unchanged is read too, with pauses that double.
 
-use std::{io, path::Path, sync::Arc};
+use std::{io, ops::Range, path::Path, sync::Arc};
+
+use futures::{StreamExt, stream};
 
 use super::{file::Seen, slots::Slots};
 use crate::{
-    client::{
-        local_journal::read_block,
-        mirror::content::{Checksum, Sent},
-    },
+    client::mirror::content::{Checksum, Sent},
     domain::Offset,
     env::{
         fs::{self, File},
@@ -29,9 +28,9 @@ const PAUSE_FACTOR: u32 = 50;
 /// How often the pause doubles while a file looks unchanged. The shortest one then reaches 17 minutes.
 const DOUBLINGS_MAX: u32 = 10;
 /// Bytes read at a time.
-const BLOCK_BYTES: u64 = 256 * 1024;
+const BLOCK_BYTES: usize = 256 * 1024;
 /// Bytes read before other work gets the thread.
-const VISIT_BYTES: u64 = 16 * 1024 * 1024;
+const VISIT_BYTES: usize = 16 * 1024 * 1024;
 
 /// The checks of one file.
 #[derive(Debug)]
@@ -104,7 +103,7 @@ impl Recheck {
                 let opened = task::blocking(move || fs::open(&path)).await;
                 let is_same = match opened {
                     Ok(file) => {
-                        let found = find(&Arc::new(file), sent, |_| {}).await;
+                        let found = find(&Arc::new(file), sent, 1, |_| {}).await;
                         found.map(|found| found.is_some())
                     }
                     Err(error) => Err(error),
@@ -136,28 +135,33 @@ impl Recheck {
 pub(super) async fn find(
     file: &Arc<File>,
     sent: Checksum,
+    threads: usize,
     done: impl Fn(Offset) + Send,
 ) -> io::Result<Option<Sent>> {
-    let mut read = Sent::default();
-    while read.checksum.end < sent.end {
-        let file = file.clone();
-        let added = task::blocking(move || {
-            let visited = read.checksum.end.0.saturating_add(VISIT_BYTES);
-            let to = sent.end.min(Offset(visited));
-            while read.checksum.end < to {
-                let bytes = to.since(read.checksum.end).min(BLOCK_BYTES);
-                let bytes = usize::try_from(bytes).unwrap_or(0);
-                read.add(&read_block(&file, read.checksum.end, bytes)?);
-            }
-            Ok::<_, io::Error>(read)
-        });
-        read = match added.await {
+    let parts = (0..sent.end.0).step_by(VISIT_BYTES).map(|from| {
+        let (file, to) = (file.clone(), sent.end.0.min(from + VISIT_BYTES as u64));
+        task::blocking(move || read_part(&file, from..to))
+    });
+    let (mut parts, mut read) = (stream::iter(parts).buffered(threads), Sent::default());
+    while let Some(part) = parts.next().await {
+        match part {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
-            read => read?,
-        };
+            part => read.join(part?),
+        }
         done(read.checksum.end);
     }
     Ok(Some(read).filter(|read| read.checksum == sent))
+}
+
+fn read_part(file: &File, part: Range<u64>) -> io::Result<Sent> {
+    let (mut read, mut block) = (Sent::default(), Vec::new());
+    for at in part.clone().step_by(BLOCK_BYTES) {
+        let rest = usize::try_from(part.end - at).unwrap_or(usize::MAX);
+        block.resize(rest.min(BLOCK_BYTES), 0);
+        fs::read_exact_at(file, &mut block, at)?;
+        read.add(&block);
+    }
+    Ok(read)
 }
 
 #[cfg(test)]
@@ -172,12 +176,13 @@ mod tests {
         let path = dir.path().join("f");
         // More than is read at once.
         let mut bytes = vec![7; (16 << 20) + 5];
-        let mut sent = Checksum::default();
+        let mut sent = Sent::default();
         sent.add(&bytes);
         let holds = async |bytes: &[u8]| {
             std::fs::write(&path, bytes).unwrap();
             let file = Arc::new(fs::open(&path).unwrap());
-            find(&file, sent, |_| {}).await.unwrap().is_some()
+            let found = find(&file, sent.checksum, 2, |_| {}).await.unwrap();
+            found.is_some_and(|found| found.last == sent.last)
         };
         assert!(holds(&bytes).await);
         assert!(holds(&[&bytes[..], b"more"].concat()).await);
@@ -186,6 +191,6 @@ mod tests {
         assert!(!holds(&bytes).await);
         let nothing = Checksum::default();
         let file = Arc::new(fs::open(&path).unwrap());
-        assert!(find(&file, nothing, |_| {}).await.unwrap().is_some());
+        assert!(find(&file, nothing, 2, |_| {}).await.unwrap().is_some());
     }
 }

@@ -250,6 +250,13 @@ impl Board {
         self.tell();
     }
 
+    /// Records that the cluster has all of a file already. That is no news, each of which has its reader look at all files.
+    pub(super) fn unchanged(&self, name: &JournalName) {
+        if let Some(tracked) = self.inner.lock().files.get_mut(name) {
+            (tracked.status.phase, tracked.compared) = (FilePhase::Durable, None);
+        }
+    }
+
     /// Records the files that match the pattern, but are not mirrored.
     pub(super) fn refused(&self, files: Vec<(String, String)>) {
         let count = files.len();

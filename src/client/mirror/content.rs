@@ -49,6 +49,25 @@ impl Sent {
 
     pub(crate) fn add(&mut self, bytes: &[u8]) {
         self.checksum.add(bytes);
+        self.keep_last(bytes);
+    }
+
+    /// Adds the bytes that `next` has got.
+    pub(crate) fn join(&mut self, next: Self) {
+        let Checksum { end, crc32c } = self.checksum;
+        if end == Offset::ZERO {
+            *self = next;
+            return;
+        }
+        let bytes = usize::try_from(next.checksum.end.0).unwrap_or(usize::MAX);
+        self.checksum = Checksum {
+            end: Offset(end.0.saturating_add(next.checksum.end.0)),
+            crc32c: crc32c::crc32c_combine(crc32c, next.checksum.crc32c, bytes),
+        };
+        self.keep_last(&next.last);
+    }
+
+    fn keep_last(&mut self, bytes: &[u8]) {
         let kept = bytes.len().saturating_sub(LAST_BYTES);
         self.last.extend_from_slice(&bytes[kept..]);
         let surplus = self.last.len().saturating_sub(LAST_BYTES);

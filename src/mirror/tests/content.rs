@@ -40,6 +40,38 @@ async fn a_file_changed_in_place_since_it_was_mirrored_is_refused() {
 }
 
 #[tokio::test]
+async fn once_opens_one_of_many_unchanged_journals_and_still_notices_each_change() {
+    let cluster = FakeCluster::start(1).await;
+    let dir = tempfile::tempdir().unwrap();
+    let path = |n: u32| dir.path().join(format!("{n}.journal"));
+    (0..9).for_each(|n| append(&path(n), b"same"));
+    let mirror = async |directory: &Path| {
+        let before = cluster.append_opens(0);
+        let mut mirror = DirMirror::start(&cluster.client(&[0]), once(directory));
+        mirror.ended().await.unwrap();
+        (cluster.append_opens(0) - before, mirror.view().snapshot())
+    };
+    assert_eq!(mirror(dir.path()).await.0, 9);
+    let (opens, snapshot) = mirror(dir.path()).await;
+    assert_eq!((opens, snapshot.durable_bytes()), (1, 36));
+    let mut phases = snapshot.files.values().map(|file| file.phase.as_str());
+    assert!(phases.all(|phase| phase == "durable"));
+
+    // One grows, one is changed in place, and one gets another writer, which must be fenced.
+    append(&path(3), b"more");
+    overwrite(&path(4), 0, b"t");
+    let elsewhere = tempfile::tempdir().unwrap();
+    append(&elsewhere.path().join("5.journal"), b"same");
+    mirror(elsewhere.path()).await;
+    let other = cluster.journal(&journal("5.journal")).1;
+    let (opens, snapshot) = mirror(dir.path()).await;
+    assert_eq!((opens, snapshot.durable_bytes()), (3, 40));
+    let fault = fault(&snapshot, "4.journal").unwrap();
+    assert!(matches!(fault, MirrorFault::Different { .. }), "{fault}");
+    assert!(cluster.journal(&journal("5.journal")).1.writer > other.writer);
+}
+
+#[tokio::test]
 async fn a_file_changed_in_place_while_it_is_mirrored_stops_and_one_that_is_only_touched_does_not()
 {
     let cluster = FakeCluster::start(1).await;

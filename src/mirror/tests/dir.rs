@@ -260,7 +260,11 @@ async fn a_journal_that_someone_else_streams_is_refused_unless_it_is_stolen_whic
         ..options(dir.path())
     };
     let second = DirMirror::start(&cluster.client(&[0]), steal);
-    until(&second, "the second", |s| is_durable(s, "a.journal", 10)).await;
+    until(&second, "the second", |s| {
+        let mut files = s.files.values();
+        files.any(|file| matches!(file.phase, FilePhase::Streaming))
+    })
+    .await;
     append(&dir.path().join("a.journal"), b"abc");
     until(&second, "what comes", |s| is_durable(s, "a.journal", 13)).await;
     until(&first, "the first is fenced", |s| {
