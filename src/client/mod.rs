@@ -32,6 +32,7 @@ mod endpoints;
 mod error;
 mod failure;
 pub(crate) mod files;
+mod gathering;
 pub(crate) mod identity;
 pub(crate) mod jobs;
 pub(crate) mod journaled_dir;

@@ -32,6 +32,7 @@ pub(crate) struct Stream {
 
 impl Stream {
     pub(crate) fn new(stream: AppendStream, worker: Option<&Arc<JobWorker>>, gate: Gate) -> Self {
+        stream.gather_appends();
         Self {
             watch: stream.watch(),
             end: stream.end().0.into(),

@@ -3,6 +3,7 @@
 use std::{future::pending, pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use futures::FutureExt;
 use tokio::sync::{Semaphore, mpsc, watch};
 
 use super::{
@@ -15,6 +16,7 @@ use crate::{
         Client, ClientError, Effect, Tried,
         call::KEEP_UP_EVERY,
         failure::{Failure, FailureKind},
+        gathering::Gathering,
         patience::Wait,
         retry::Backoff,
     },
@@ -55,6 +57,7 @@ pub(super) struct Driver {
     pub(super) open_id: u64,
     /// Queued pieces. Bounded by `permits`: each piece has taken its share.
     pub(super) queue: mpsc::UnboundedReceiver<Bytes>,
+    pub(super) gathering: Arc<Gathering>,
     pub(super) permits: Arc<Semaphore>,
     pub(super) state: Arc<watch::Sender<StreamState>>,
     /// Whether an open was sent that has not been answered, since the last one that was. It may have been carried out, or may yet
@@ -340,6 +343,7 @@ impl Driver {
         self.client.keep_up();
         let mut keep_up = pin!(time::sleep(KEEP_UP_EVERY));
         let stall = (STALL * 2u32.saturating_pow(stream.stalls.min(6))).min(STALL_MAX);
+        let mut pause = None;
         loop {
             if let Some(end) = self.reason_to_leave(stream, &session) {
                 return end;
@@ -382,8 +386,9 @@ impl Driver {
                     // The connection takes no more; its answer will say why.
                     _ => session.sender = None,
                 },
-                queued = self.queue.recv(), if !stream.closing => match queued {
+                queued = self.gathering.pause(pause).then(|()| self.queue.recv()), if !stream.closing => match queued {
                     Some(data) => {
+                        pause = self.gathering.begin_pause();
                         if stream.window.is_empty() {
                             stream.progressed = Instant::now();
                             heard = stream.progressed;

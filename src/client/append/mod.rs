@@ -20,7 +20,7 @@ use std::{
 use bytes::Bytes;
 use tokio::sync::{Semaphore, mpsc, watch};
 
-use super::{Client, ClientError, retry::Backoff};
+use super::{Client, ClientError, gathering::Gathering, retry::Backoff};
 use crate::{
     domain::{Epoch, JournalKind, JournalRef, Offset, Writer},
     env::{
@@ -232,6 +232,7 @@ impl AppendStream {
         let mut watch = AppendWatch {
             journal: journal.clone(),
             receiver: state.subscribe(),
+            gathering: Arc::default(),
         };
         let piece_bytes = (options.window() / 2).min(PIECE_BYTES_MAX);
         let driver = Driver {
@@ -243,6 +244,7 @@ impl AppendStream {
             options,
             open_id: rng::u64().max(1),
             queue: queued,
+            gathering: watch.gathering.clone(),
             permits: permits.clone(),
             state,
             unanswered: false,
@@ -266,6 +268,12 @@ impl AppendStream {
         stream.end = stream.opened_at;
         stream.appended.store(stream.end.0, Ordering::SeqCst);
         Ok(stream)
+    }
+
+    /// From now on, an append that closely follows another waits about a millisecond for more, or until
+    /// [`AppendWatch::wait_durable`] is called. That makes many small appends cheaper.
+    pub fn gather_appends(&self) {
+        self.watch.gathering.turn_on();
     }
 
     /// The tail at which the stream was opened, where its first append went.
@@ -358,6 +366,7 @@ impl AppendStream {
 pub struct AppendWatch {
     journal: JournalRef,
     receiver: watch::Receiver<StreamState>,
+    gathering: Arc<Gathering>,
 }
 
 impl AppendWatch {
@@ -405,6 +414,7 @@ impl AppendWatch {
     /// # Errors
     /// The error that ended the stream for good; `Closed` when the stream is gone.
     pub async fn wait_durable(&mut self, offset: Offset) -> Result<AppendProgress, ClientError> {
+        self.gathering.end_pause();
         loop {
             let (progress, phase) = {
                 let state = self.receiver.borrow_and_update();

@@ -12,6 +12,7 @@ use super::{
 use crate::{
     client::{
         AppendPhase, AppendProgress, AppendStream, AppendWatch, ClientError,
+        gathering::Gathering,
         local_journal::{RESTORE, Segments},
     },
     domain::Offset,
@@ -59,29 +60,37 @@ pub struct MirrorHandle {
     local: watch::Receiver<Offset>,
     stream: AppendWatch,
     failure: Arc<OnceLock<ClientError>>,
+    gathering: Arc<Gathering>,
 }
 
 impl JournalMirror {
-    /// Mirrors `file`, which has `local` bytes so far, over a stream whose tail is within them. For `reads_inline` see [`Feed`].
+    /// Mirrors `file`, which has `local` bytes so far, over a stream whose tail is within them. The writer of a volume gathers
+    /// its changes itself, and has a runtime in which the [`Feed`] may read inline.
     pub(in crate::client) fn start(
         stream: AppendStream,
         file: Arc<Segments>,
         local: Offset,
-        reads_inline: bool,
+        is_volume: bool,
     ) -> Self {
         let (sender, receiver) = watch::channel(local);
         let handle = MirrorHandle {
             local: receiver.clone(),
             stream: stream.watch(),
             failure: Arc::default(),
+            gathering: Arc::default(),
         };
         let failure = handle.failure.clone();
         let sent = Sent::up_to(stream.end());
         let path = file.path().to_owned();
         let mut feed = Feed::new(stream, file, path.clone(), sent);
-        feed.reads_inline = reads_inline;
+        feed.reads_inline = is_volume;
+        let gathering = handle.gathering.clone();
+        if !is_volume {
+            gathering.turn_on();
+        }
         let task = task::spawn(async move {
-            let result = run(feed, receiver).await.map_err(|error| match error {
+            let sent = run(feed, receiver, &gathering).await;
+            let result = sent.map_err(|error| match error {
                 FeedError::Client(error) => error,
                 FeedError::Changed => ClientError::unusable(
                     path,
@@ -185,6 +194,7 @@ impl MirrorHandle {
     /// # Errors
     /// The error that stopped the mirror for good.
     pub async fn wait_durable(&self, offset: Offset) -> Result<AppendProgress, ClientError> {
+        self.gathering.end_pause();
         let waited = self.stream.clone().wait_durable(offset).await;
         waited.map_err(|error| self.failure().unwrap_or(error))
     }
@@ -205,11 +215,15 @@ impl MirrorHandle {
 async fn run(
     mut feed: Feed<Segments>,
     mut local: watch::Receiver<Offset>,
+    gathering: &Gathering,
 ) -> Result<AppendProgress, FeedError> {
     loop {
         let end = *local.borrow_and_update();
-        while feed.end() < end {
-            feed.send(end).await?;
+        if feed.end() < end {
+            while feed.end() < end {
+                feed.send(end).await?;
+            }
+            gathering.pause(gathering.begin_pause()).await;
         }
         // The stream may fail while this waits for more bytes; it reports that itself to everybody who waits.
         if local.changed().await.is_err() {

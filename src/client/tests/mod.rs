@@ -10,6 +10,7 @@ mod calls;
 mod directory;
 mod endpoints;
 mod fold;
+mod gathered;
 mod legacy_restore;
 mod read;
 mod rehearsal;
