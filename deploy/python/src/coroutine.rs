@@ -6,7 +6,7 @@ use std::{
     task::{Context, Poll, Wake, Waker},
 };
 
-use pyo3::prelude::*;
+use pyo3::{prelude::*, sync::PyOnceLock};
 use rustix::event::{EventfdFlags, eventfd};
 
 use crate::{
@@ -20,9 +20,11 @@ use crate::{
 pub(crate) type Convert = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
 
 pub(crate) fn finish(py: Python<'_>, work: Work<Convert>) -> PyResult<Bound<'_, PyAny>> {
+    static FINISH: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
     let pending = Pending(Handle::new("call", Mutex::new(work)));
-    py.import("dos_cluster._coroutines")?
-        .call_method1("finish", (pending,))
+    FINISH
+        .import(py, "dos_cluster._coroutines", "finish")?
+        .call1((pending,))
 }
 
 /// The keys of the calls that can make progress. The descriptor is readable while there are any.
@@ -82,8 +84,7 @@ impl Pending {
     }
 
     fn poll(&self, py: Python<'_>, wakeups: &Wakeups, key: u64) -> PyResult<Option<(Py<PyAny>,)>> {
-        let _entered = runtime()?.enter();
-        let work = self.0.get()?;
+        let (_entered, work) = self.0.enter()?;
         let waker = Waker::from(Arc::new(Wakeup(wakeups.0.clone(), key)));
         let polled = py.detach(|| {
             let mut work = work.lock().unwrap_or_else(PoisonError::into_inner);
@@ -92,7 +93,10 @@ impl Pending {
 
         run_handlers(|| logging::flush(py))?;
         match polled {
-            Poll::Ready(done) => Ok(Some((done.map_err(exception)?(py)?,))),
+            Poll::Ready(done) => {
+                self.0.take();
+                Ok(Some((done.map_err(exception)?(py)?,)))
+            }
             Poll::Pending => Ok(None),
         }
     }

@@ -1,9 +1,9 @@
 //! Owns the client's thread, and keeps forked processes away from it.
 
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use pyo3::prelude::*;
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::{Builder, EnterGuard, Runtime};
 
 use crate::{
     errors::{Error, bad_value},
@@ -55,23 +55,31 @@ impl<T> Handle<T> {
         }
     }
 
+    fn open(&self) -> MutexGuard<'_, Option<Arc<T>>> {
+        // Only threads with the GIL take this lock, so a fork never inherits it.
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(crate) fn get(&self) -> PyResult<Arc<T>> {
-        runtime()?;
-        let open = self
-            .open
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
-        open.ok_or_else(|| bad_value(format!("the {} is closed", self.kind)))
+        self.enter().map(|(_, value)| value)
+    }
+
+    /// Also enters the runtime. That saves a second test for a fork, which is a system call.
+    pub(crate) fn enter(&self) -> PyResult<(EnterGuard<'static>, Arc<T>)> {
+        let (entered, open) = (runtime()?.enter(), self.open().clone());
+        let open = open.ok_or_else(|| bad_value(format!("the {} is closed", self.kind)))?;
+        Ok((entered, open))
+    }
+
+    /// Closes it for a caller that has entered the runtime.
+    pub(crate) fn take(&self) -> Option<Arc<T>> {
+        self.open().take()
     }
 
     pub(crate) fn close(&self) {
-        // Only threads with the GIL take this lock, so a fork never inherits it.
-        let open = self
-            .open
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take();
+        let Some(open) = self.take() else {
+            return;
+        };
         match runtime().map(Runtime::enter) {
             Ok(_entered) => drop(open),
             // The connections and the directory's lock belong to the parent process.

@@ -21,7 +21,7 @@ use crate::{
     gate::Gate,
     job::Checkpoint,
     journal::{Journal, Stream},
-    runtime::{Handle, runtime},
+    runtime::Handle,
 };
 
 /// The open raw journals, which all `Journal`s of the same name share.
@@ -72,8 +72,7 @@ impl Worker {
     ) -> PyResult<()> {
         refuse_in_handler()?;
         self.gate.check()?;
-        let _entered = runtime()?.enter();
-        let worker = self.worker.get()?;
+        let (_entered, worker) = self.worker.enter()?;
         match py.detach(|| work(&worker)) {
             Ok(()) => Ok(()),
             Err(error) => change(async move { Err(worker.explain(error).await) }).wait(py, None),
@@ -156,8 +155,7 @@ impl Worker {
         py: Python<'_>,
         #[pyo3(from_py_with = arguments::path)] path: String,
     ) -> PyResult<Vec<u8>> {
-        let _entered = runtime()?.enter();
-        let worker = self.worker.get()?;
+        let (_entered, worker) = self.worker.enter()?;
         let content = py.detach(|| worker.files().read(&path));
         Ok(content.map_err(exception)?.unwrap_or_default())
     }
