@@ -11,6 +11,7 @@ use crate::{
 };
 
 const PREFIX: &str = "dos-cluster-scratch-";
+const OTHER: &str = "another --scratch DIR";
 
 /// Removed when it is dropped; after a kill, by the next command.
 #[derive(Debug)]
@@ -22,12 +23,15 @@ pub(super) struct Scratch {
 impl Scratch {
     /// Makes one in `parent`, if that has room for so many bytes.
     pub(super) fn new(parent: &Path, bytes: u64) -> Result<Self, Failure> {
-        let made = Self::make(parent).map_err(|error| cannot("write in", parent, &error));
-        let checked = made.and_then(|scratch| {
-            crate::node::backup::check_space(parent, bytes)?;
-            Ok(scratch)
-        });
-        checked.map_err(|failure| failure.try_next("another --scratch DIR"))
+        let made = Self::make(parent);
+        let scratch = made.map_err(|error| cannot("write in", parent, &error).try_next(OTHER))?;
+        scratch.check_space(bytes).map(|()| scratch)
+    }
+
+    /// Fails unless there is room for so many more bytes.
+    pub(super) fn check_space(&self, bytes: u64) -> Result<(), Failure> {
+        let checked = crate::node::backup::check_space(fs::parent_dir(&self.dir), bytes);
+        checked.map_err(|error| Failure::from(error).try_next(OTHER))
     }
 
     fn make(parent: &Path) -> std::io::Result<Self> {

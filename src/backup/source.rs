@@ -8,9 +8,9 @@ use super::{
 };
 use crate::{
     console::{Context, Exit, Failure, Progress},
-    domain::{ClusterId, NodeId},
+    domain::{ClusterId, NodeId, WorkerRef},
     env::task,
-    node::backup::{self, BackupError, Manifest, OldCluster, Restoring},
+    node::backup::{self, BackupError, Manifest, OldCluster, Portion, Restoring},
     rules::State,
 };
 
@@ -30,13 +30,13 @@ impl Source {
     pub(crate) async fn verify(&self, context: &Context, scratch: &Path) -> Result<(), Failure> {
         match self {
             Self::Directory(dir, _) => {
-                let (dir, count) = (dir.clone(), self.counter("checking", dir));
+                let (dir, count) = (dir.clone(), self.counter("checking", dir, &Portion::All));
                 task::blocking(move || backup::verify(&dir, count)).await?;
                 Ok(())
             }
             Self::Bucket(..) => {
                 let scratch = Scratch::new(scratch, self.manifest().bytes())?;
-                self.fetch(context, &scratch.dir).await?;
+                self.fetch(context, Portion::All, &scratch.dir).await?;
                 self.verify_copy(context, &scratch.dir).await?;
                 self.note(context, Condition::Verified).await;
                 Ok(())
@@ -44,15 +44,42 @@ impl Source {
         }
     }
 
-    /// Writes the files of the image into an empty directory, and compares them with their checksums.
-    pub(crate) async fn fetch(&self, context: &Context, to: &Path) -> Result<(), Failure> {
+    /// Writes a portion of the image into a directory, and compares it with the manifest's checksums as far as they cover it.
+    pub(crate) async fn fetch(
+        &self,
+        context: &Context,
+        portion: Portion,
+        to: &Path,
+    ) -> Result<(), Failure> {
         match self {
             Self::Directory(dir, manifest) => {
-                let count = self.counter("reading", dir);
-                Ok(backup::copy_image(dir, manifest, to, count).await?)
+                let count = self.counter("reading", dir, &portion);
+                Ok(backup::copy_image(dir, manifest, portion, to, count).await?)
             }
-            Self::Bucket(bucket, stored) => s3::download(context, bucket, stored, to).await,
+            Self::Bucket(bucket, stored) => {
+                s3::download(context, bucket, stored, &portion, to).await
+            }
         }
+    }
+
+    /// Adds what one worker's restore needs to an image that has its tables, in scratch space.
+    pub(super) async fn fetch_worker(
+        &self,
+        context: &Context,
+        worker: WorkerRef,
+        (scratch, image): (&Scratch, &Path),
+    ) -> Result<(), Failure> {
+        let (at, wanted) = (image.to_owned(), worker.clone());
+        let blocks = task::blocking(move || Portion::of_worker(&at, &wanted)).await?;
+        scratch.check_space(blocks.bytes(self.manifest()))?;
+        self.fetch(context, blocks, image).await?;
+
+        // Each piece in a bucket has a hash, but a directory's manifest covers only whole files.
+        if let Self::Directory(dir, _) = self {
+            let (dir, image) = (dir.clone(), image.to_owned());
+            task::blocking(move || backup::verify_worker(&dir, &image, &worker)).await?;
+        }
+        Ok(())
     }
 
     /// Reads all records and journals of a fetched image, which finds what was damaged on the member already.
@@ -79,8 +106,10 @@ impl Source {
         old: OldCluster,
         are_independent: bool,
     ) -> Result<(ClusterId, NodeId), Failure> {
-        let restoring = Restoring::begin(self.manifest().clone(), data_dir.to_owned()).await?;
-        self.fetch(context, &restoring.image).await?;
+        let manifest = self.manifest();
+        let restoring =
+            Restoring::begin(manifest.clone(), data_dir.to_owned(), manifest.bytes()).await?;
+        self.fetch(context, Portion::All, &restoring.image).await?;
         // The image in a directory was read when it was made.
         if let Self::Bucket(..) = self {
             self.verify_copy(context, &restoring.image).await?;
@@ -130,8 +159,8 @@ impl Source {
     }
 
     /// A progress bar, to be called with the bytes of each step.
-    fn counter(&self, verb: &str, dir: &Path) -> impl FnMut(u64) + Send + use<> {
-        let total = self.manifest().bytes();
+    fn counter(&self, verb: &str, dir: &Path, portion: &Portion) -> impl FnMut(u64) + Send + use<> {
+        let total = portion.bytes(self.manifest());
         let progress = Progress::bytes(total, format!("{verb} {}", dir.display()));
         let mut done = 0;
         move |bytes| {

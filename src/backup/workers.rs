@@ -20,7 +20,7 @@ use crate::{
     console::{Context, Failure, Progress, cannot, exit::or_what_is_there},
     domain::{JournalKind, Rejected, RestorePoint, WorkerRef},
     env::fs,
-    node::backup::{OfflineNode, OldCluster, Restoring},
+    node::backup::{OfflineNode, OldCluster, Portion, Restoring},
     volume::history::{Earlier, Located, When},
 };
 
@@ -75,18 +75,31 @@ pub(crate) fn options(worker: &WorkerRef, to: PathBuf) -> RestoreOptions {
     }
 }
 
-/// Opens the image that `fetch` brings, and runs `work` with a client of it and a scratch directory.
+/// Opens a backup, and runs `work` with a client of it and a scratch directory. Fetches what the `only` worker needs, or else fetches
+/// and verifies everything.
 async fn with_client<T>(
-    source: &Source,
-    scratch: &Path,
-    fetch: impl AsyncFnOnce(&Path) -> Result<(), Failure>,
+    context: &Context,
+    (source, scratch): (&Source, &Path),
+    only: Option<WorkerRef>,
     work: impl AsyncFnOnce(&Client, &Path) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
-    let manifest = source.manifest().clone();
-    let scratch = Scratch::new(scratch, manifest.bytes())?;
+    let manifest = source.manifest();
+    let first = only.as_ref().map_or(Portion::All, |_| Portion::Tables);
+    let bytes = first.bytes(manifest);
+    let scratch = Scratch::new(scratch, bytes)?;
     let data_dir = scratch.dir.join("node");
-    let restoring = Restoring::begin(manifest, data_dir.clone()).await?;
-    fetch(&restoring.image).await?;
+    let restoring = Restoring::begin(manifest.clone(), data_dir.clone(), bytes).await?;
+    source.fetch(context, first, &restoring.image).await?;
+
+    match only {
+        Some(worker) => {
+            source
+                .fetch_worker(context, worker, (&scratch, &restoring.image))
+                .await?
+        }
+        None => source.verify_copy(context, &restoring.image).await?,
+    }
+
     restoring.finish(OldCluster::LeftAlone).await?;
     serve(data_dir, async |client| work(client, &scratch.dir).await).await
 }
@@ -126,7 +139,7 @@ pub(crate) async fn restore_one(
     resolve: impl AsyncFnOnce(&Client) -> Result<(RestorePoint, Option<When>), Failure>,
 ) -> Result<WorkerRow, Failure> {
     require_empty(&options.to)?;
-    let fetch = async |image: &Path| source.fetch(context, image).await;
+    let worker = options.worker.clone();
     let restore = async |client: &Client, _: &Path| {
         restore_opened(
             context,
@@ -137,7 +150,7 @@ pub(crate) async fn restore_one(
         )
         .await
     };
-    with_client(source, scratch, fetch, restore).await
+    with_client(context, (source, scratch), Some(worker), restore).await
 }
 
 /// The same for a worker of an archived job. The whole job is downloaded into scratch space.
@@ -225,10 +238,6 @@ pub(crate) async fn restore_all(
     source: &Source,
     scratch: &Path,
 ) -> Result<Vec<WorkerRow>, Failure> {
-    let fetch = async |image: &Path| {
-        source.fetch(context, image).await?;
-        source.verify_copy(context, image).await
-    };
     let restore = async |client: &Client, scratch: &Path| {
         let (to, mut rows) = (scratch.join("worker"), Vec::new());
         for stat in client
@@ -244,7 +253,7 @@ pub(crate) async fn restore_all(
         }
         Ok(rows)
     };
-    with_client(source, scratch, fetch, restore).await
+    with_client(context, (source, scratch), None, restore).await
 }
 
 async fn try_worker(

@@ -121,7 +121,7 @@ pub(super) struct ActiveNode {
 #[derive(Debug, Clone)]
 pub(super) struct Stores {
     pub(super) wal: Wal,
-    state: Arc<dyn StateStore>,
+    pub(super) state: Arc<dyn StateStore>,
 }
 
 /// The last log index in a state that is not open. `None` if it is empty or cannot be read, which

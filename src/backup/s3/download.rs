@@ -1,6 +1,6 @@
 //! Reads the pieces of a backup, and compares them with their hashes.
 
-use std::path::Path;
+use std::{io, ops::Range, path::Path};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
@@ -15,6 +15,7 @@ use crate::{
     backup::command,
     console::{Context, Exit, Failure, Progress, cannot, counted},
     env::{fs, task},
+    node::backup::Portion,
 };
 
 /// Each piece with its content; `None` if that is missing or changed.
@@ -31,16 +32,21 @@ pub(super) fn read<'a>(
     reads.buffer_unordered(TRANSFERS_MAX)
 }
 
-/// Writes the files of the image into an empty directory. Their content is durable on return.
+/// Writes a portion of the image into a directory, and creates every file. A whole image is durable on return.
 pub(crate) async fn download(
     context: &Context,
     bucket: &Bucket,
     backup: &Stored,
+    portion: &Portion,
     dir: &Path,
 ) -> Result<(), Failure> {
-    let progress = Progress::bytes(backup.manifest.bytes(), format!("reading {}", backup.name));
+    let ranges = |piece: &Piece<'_>| portion.ranges(piece.file, piece.at..piece.at + piece.bytes);
+    let pieces = backup.pieces().filter(|it| !ranges(it).is_empty());
+    let pieces: Vec<_> = pieces.collect();
+    let total = pieces.iter().map(|it| it.bytes).sum();
+    let progress = Progress::bytes(total, format!("reading {}", backup.name));
     let mut noted = Inventory::checks(bucket).await?;
-    let mut reads = read(bucket, backup.pieces());
+    let mut reads = read(bucket, pieces.into_iter());
     let (mut done, mut damaged) = (0, Vec::new());
     while let Some((piece, data)) = reads.try_next().await? {
         done += piece.bytes;
@@ -59,8 +65,7 @@ pub(crate) async fn download(
             ));
         }
         let path = dir.join(&piece.file.name);
-        fs::open_or_create(&path)
-            .and_then(|file| fs::write_all_at(&file, &data, piece.at))
+        write(&path, (piece.at, &data), ranges(&piece))
             .map_err(|error| cannot("write", &path, &error))?;
     }
     if let Some(first) = damaged.first() {
@@ -84,13 +89,24 @@ pub(crate) async fn download(
             )));
     }
     for file in &backup.manifest.files {
-        let path = dir.join(&file.name);
-        // Creates the empty files, which have no piece.
+        let (path, syncs) = (dir.join(&file.name), portion.is_all());
+        // Creates the files of which no piece was read.
         let synced = task::blocking(move || {
-            let synced = fs::open_or_create(&path).and_then(|file| file.sync_all());
+            let synced = fs::open_or_create(&path)
+                .and_then(|file| if syncs { file.sync_all() } else { Ok(()) });
             synced.map_err(|error| cannot("sync", &path, &error))
         });
         synced.await?;
     }
     Ok(())
+}
+
+/// Writes some ranges of a file from the piece that begins `at`.
+fn write(path: &Path, (at, data): (u64, &[u8]), ranges: Vec<Range<u64>>) -> io::Result<()> {
+    let file = fs::open_or_create(path)?;
+    let within = |offset: u64| usize::try_from(offset - at).expect("a piece is in memory");
+    ranges.into_iter().try_for_each(|range| {
+        let part = &data[within(range.start)..within(range.end)];
+        fs::write_all_at(&file, part, range.start)
+    })
 }

@@ -14,7 +14,7 @@ use std::{
 
 use super::{recover::Position, succession};
 use crate::{
-    domain::{ClusterId, JobName, NodeId},
+    domain::{ClusterId, JobName, NodeId, WorkerRef},
     env::{fs, rng, task},
     raft::{begin_restored, checksum, end_of_image},
     rules::{Member, State},
@@ -31,9 +31,11 @@ mod manifest;
 mod new_image;
 #[cfg(feature = "cli")]
 mod offline;
+mod portion;
 
 pub(crate) use manifest::NotRead;
 pub(crate) use manifest::{FileEntry, Manifest, is_plain};
+pub(crate) use portion::Portion;
 #[cfg(feature = "cli")]
 pub(crate) use {new_image::NewImage, offline::OfflineNode};
 
@@ -193,14 +195,28 @@ fn changed(backup: &Path, file: &FileEntry) -> BackupError {
 
 /// Reads all records and all journals of the image; returns its last log entry.
 fn verify_image(backup: &Path, image: &Path) -> Result<LogId, BackupError> {
-    let mark = state::verify(image).map_err(|error| match error {
+    let mark = state::verify(image).map_err(|error| not_verified(backup, error))?;
+    end_of_image(mark).map_err(|error| damaged(backup, error.to_string()))
+}
+
+/// Reads what the [portion of a worker](Portion::of_worker) has brought into an image. Errors name `backup`.
+pub(crate) fn verify_worker(
+    backup: &Path,
+    image: &Path,
+    worker: &WorkerRef,
+) -> Result<(), BackupError> {
+    let checked = state::check_located(image, |state| portion::journals_for(state, worker));
+    checked.map_err(|error| not_verified(backup, error))
+}
+
+fn not_verified(backup: &Path, error: StorageError) -> BackupError {
+    match error {
         StorageError::StateDamaged { what, .. } => damaged(backup, what),
         StorageError::JournalDamaged {
             journal, at, why, ..
         } => damaged(backup, format!("journal {journal} at offset {at}: {why}")),
         other => other.into(),
-    })?;
-    end_of_image(mark).map_err(|error| damaged(backup, error.to_string()))
+    }
 }
 
 /// What becomes of the cluster that a backup was made of.
@@ -213,15 +229,16 @@ pub(crate) enum OldCluster {
     Retired,
 }
 
-/// Copies the files of the image into `to`, and compares them with their checksums.
+/// Copies a portion of the image into `to`, and compares the whole files in it with their checksums. Creates every file.
 pub(crate) async fn copy_image(
     backup: &Path,
     manifest: &Manifest,
+    portion: Portion,
     to: &Path,
     mut progress: impl FnMut(u64) + Send + 'static,
 ) -> Result<(), BackupError> {
     let (from, to, files) = (backup.to_owned(), to.to_owned(), manifest.files.clone());
-    let copy = move |file: &FileEntry| copy_file(&from, &to, file, &mut progress);
+    let copy = move |file: &FileEntry| copy_file(&from, &to, file, &portion, &mut progress);
     task::blocking(move || files.iter().try_for_each(copy)).await
 }
 
@@ -238,9 +255,14 @@ pub(crate) struct Restoring {
 }
 
 impl Restoring {
-    pub(crate) async fn begin(manifest: Manifest, data_dir: PathBuf) -> Result<Self, BackupError> {
+    /// Begins one that has room for an image of so many bytes.
+    pub(crate) async fn begin(
+        manifest: Manifest,
+        data_dir: PathBuf,
+        bytes: u64,
+    ) -> Result<Self, BackupError> {
         task::blocking(move || {
-            let lock = prepare(&data_dir, &manifest)?;
+            let lock = prepare(&data_dir, bytes)?;
             let image = parts::snapshots_dir(&data_dir).join("restoring");
             fs::create_private_dir_all(&image).map_err(StorageError::io("create", &image))?;
             Ok(Self {
@@ -330,7 +352,7 @@ impl Restoring {
 }
 
 /// Checks that a data directory can be made, makes it empty, and locks it.
-fn prepare(data_dir: &Path, manifest: &Manifest) -> Result<fs::File, BackupError> {
+fn prepare(data_dir: &Path, bytes: u64) -> Result<fs::File, BackupError> {
     // An interrupted restore may have written the identity, and is then refused as complete.
     fs::create_private_dir_all_synced(data_dir)
         .and_then(|()| fs::sync_found_dir(data_dir))
@@ -363,7 +385,7 @@ fn prepare(data_dir: &Path, manifest: &Manifest) -> Result<fs::File, BackupError
         } else {
             data_dir
         },
-        manifest.bytes(),
+        bytes,
     )?;
     crashsafe::replace(&data_dir.join(RESTORING), b"")?;
     Ok(lock)
@@ -411,34 +433,45 @@ pub(crate) fn check_space(dir: &Path, needed: u64) -> Result<(), BackupError> {
     Ok(())
 }
 
-/// Copies a file of the image, and compares it with its checksum. Durable on return.
+/// Copies what a portion has of a file. If that is all of the file, compares it with its checksum.
 fn copy_file(
     backup: &Path,
     to: &Path,
     file: &FileEntry,
+    portion: &Portion,
     progress: &mut impl FnMut(u64),
 ) -> Result<(), BackupError> {
     let (from, to) = (image_dir(backup).join(&file.name), to.join(&file.name));
-    let input = fs::open(&from).map_err(StorageError::io("open", &from))?;
     let output = fs::open_or_create(&to).map_err(StorageError::io("create", &to))?;
-    let (mut at, mut crc) = (0, 0);
-    let mut buffer = vec![0; COPY_BYTES];
-    while at < file.bytes {
-        let left = usize::try_from(file.bytes - at).unwrap_or(COPY_BYTES);
-        let part = &mut buffer[..left.min(COPY_BYTES)];
-        match fs::read_exact_at(&input, part, at) {
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                return Err(changed(backup, file));
-            }
-            read => read.map_err(StorageError::io("read", &from))?,
-        }
-        crc = crc32c::crc32c_append(crc, part);
-        fs::write_all_at(&output, part, at).map_err(StorageError::io("write", &to))?;
-        at += part.len() as u64;
-        progress(part.len() as u64);
+    let ranges = portion.ranges(file, 0..file.bytes);
+    if ranges.is_empty() {
+        return Ok(());
     }
-    if crc != file.crc32c {
+
+    let input = fs::open(&from).map_err(StorageError::io("open", &from))?;
+    let (mut copied, mut crc) = (0, 0);
+    let mut buffer = vec![0; COPY_BYTES];
+    for range in ranges {
+        for at in range.clone().step_by(COPY_BYTES) {
+            let left = usize::try_from(range.end - at).unwrap_or(COPY_BYTES);
+            let part = &mut buffer[..left.min(COPY_BYTES)];
+            match fs::read_exact_at(&input, part, at) {
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                    return Err(changed(backup, file));
+                }
+                read => read.map_err(StorageError::io("read", &from))?,
+            }
+            crc = crc32c::crc32c_append(crc, part);
+            fs::write_all_at(&output, part, at).map_err(StorageError::io("write", &to))?;
+            copied += part.len() as u64;
+            progress(part.len() as u64);
+        }
+    }
+    if copied == file.bytes && crc != file.crc32c {
         return Err(changed(backup, file));
     }
-    Ok(output.sync_all().map_err(StorageError::io("sync", &to))?)
+    if portion.is_all() {
+        output.sync_all().map_err(StorageError::io("sync", &to))?;
+    }
+    Ok(())
 }

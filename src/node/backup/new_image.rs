@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, path::Path, sync::Arc};
 
 use bytes::Bytes;
 
-use super::{BackupError, FileEntry, Manifest, OldCluster, Restoring, STATE_BYTES};
+use super::{BackupError, Manifest, OldCluster, Restoring, STATE_BYTES};
 use crate::{
     domain::{ClusterId, JournalId, NodeId, Offset},
     env::{fs, task},
@@ -67,15 +67,11 @@ impl NewImage {
         data_dir: &Path,
         bytes: u64,
     ) -> Result<Self, BackupError> {
-        let size = FileEntry {
-            name: STORE.into(),
-            bytes,
-            crc32c: 0,
-        };
         let restoring = Restoring::begin(
             // The image has no time of its own: each worker is known up to its last change.
-            Manifest::new(from, LAST, 0, vec![size]),
+            Manifest::new(from, LAST, 0, Vec::new()),
             data_dir.to_owned(),
+            bytes,
         )
         .await?;
         let dir = restoring.image.with_file_name(STORE);

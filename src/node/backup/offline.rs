@@ -55,6 +55,8 @@ impl OfflineNode {
             http: Self::ADDRESS.to_owned(),
         };
         let context = NodeContext::open(config, addresses)?;
+        // The directory may have only a portion of the segments.
+        context.stores().await?.state.stop_freeing_space();
         let active = context.activate().await?;
         crate::node::bootstrap::announce(context.clone(), active.clone());
         Ok(Self { context, active })

@@ -41,7 +41,7 @@ use crate::{
 pub use batch::StateBatch;
 pub use quarantine::Corruption;
 pub use rocks::{RocksOptions, RocksStore};
-pub(crate) use rocks::{give_back_segments, names_a_disk_error};
+pub(crate) use rocks::{check_located, give_back_segments, is_segment, locate, names_a_disk_error};
 pub use writer::StateWriter;
 
 /// The only group there is yet; part of every key.
@@ -211,6 +211,9 @@ pub trait StateStore: Debug + Send + Sync + 'static {
     /// `StateDamaged` when the image cannot be opened or a record is damaged: the old content stays and may be written to
     /// as before, and `dir` may be gone. `Io`.
     fn install(&self, dir: &Path) -> Result<State, StorageError>;
+
+    /// Ends all work that only frees space, for a store that will be thrown away. That work would read any journal's bytes.
+    fn stop_freeing_space(&self) {}
 
     /// Roughly how many bytes the store takes on disk, for metrics.
     fn bytes(&self) -> u64;

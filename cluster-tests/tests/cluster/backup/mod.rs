@@ -34,15 +34,18 @@ fn longest_file(dir: &Path) -> PathBuf {
 }
 
 fn flip_a_byte(file: &Path) {
+    flip_the_byte(file, file.metadata().unwrap().len() / 2);
+}
+
+fn flip_the_byte(file: &Path, at: u64) {
     let open = std::fs::OpenOptions::new()
         .read(true)
         .write(true)
         .open(file)
         .unwrap();
-    let middle = open.metadata().unwrap().len() / 2;
     let mut byte = [0];
-    open.read_exact_at(&mut byte, middle).unwrap();
-    open.write_all_at(&[byte[0] ^ 1], middle).unwrap();
+    open.read_exact_at(&mut byte, at).unwrap();
+    open.write_all_at(&[byte[0] ^ 1], at).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,6 +1,6 @@
 //! Backups in a real S3 server.
 
-use std::{process::Command, time::Duration};
+use std::{collections::BTreeSet, process::Command, time::Duration};
 
 use dos_cluster_tests::{
     CliOutput, ClusterOptions, TestCluster, cli, pattern, phase,
@@ -209,10 +209,7 @@ async fn a_failing_store_or_member_delays_a_backup_and_an_interrupted_one_is_non
         Fault::LoseRequest,
         Fault::Status(429),
     ];
-    let (mut faults, mut failed) = (
-        faults.into_iter().cycle(),
-        std::collections::BTreeSet::new(),
-    );
+    let (mut faults, mut failed) = (faults.into_iter().cycle(), BTreeSet::new());
     site.s3.set_rule(move |line| {
         if failed.remove(line) {
             return Fault::None;
@@ -223,12 +220,19 @@ async fn a_failing_store_or_member_delays_a_backup_and_an_interrupted_one_is_non
     let _ = create.await.unwrap().exits_with(0, &["trying again"]);
     site.done("restore --job job --worker w --to w").await;
     assert!(std::fs::read(site.cluster.dir().join("w/log")).unwrap() == data);
+    let pieces_read = || BTreeSet::from_iter(site.s3.requests("GET /backups/prod/sha256/")).len();
+    let of_worker = pieces_read();
 
     phase("keys that may only read are enough for a check");
     site.s3.heal();
     let mut command = site.command("verify");
     command.env("AWS_ACCESS_KEY_ID", "reader");
     let _ = cli::run(command, &[]).await.exits_with(0, &["not stored"]);
+    // The other worker fills at least three pieces by itself.
+    assert!(
+        of_worker + 3 <= pieces_read(),
+        "{of_worker} pieces were read"
+    );
     site.cluster.finish().await;
 }
 

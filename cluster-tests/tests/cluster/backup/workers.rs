@@ -1,10 +1,68 @@
 //! Workers' files from a backup, without a cluster.
 
-use std::net::TcpListener;
+use std::{net::TcpListener, path::Path};
 
-use dos_cluster_tests::{TestCluster, cli, phase};
+use dos_cluster_tests::{TestCluster, cli, pattern, phase};
 
 use crate::{append, legacy_restore, worker};
+
+const BULK_BYTES: usize = 8 << 20;
+
+/// Adds a peer of `wallaroo/worker2`. Its ops journal is too long to share all its blocks with that worker's.
+async fn add_legacy_peer(cluster: &TestCluster) {
+    let prefix = legacy_restore::P.replace("worker2", "worker3");
+    let write = |suffix: &str, data: &[u8]| {
+        legacy_restore::write_to(&format!("/tmp/{prefix}.{suffix}"), 0, data)
+    };
+    let ops = [
+        write("local-topology", &vec![1; 64 << 10]),
+        write("workers", b"initializer\nworker2\nworker3\n"),
+        write("tcp-control", b"10.0.0.3\n3131\n"),
+        write("tcp-data", b"10.0.0.3\n3132\n"),
+        write("connection-addresses", b"connections"),
+        write("checkpoint_ids", &legacy_restore::ids(1)),
+    ];
+    let journal = |suffix: &str| format!("wallaroo/worker3/{prefix}.{suffix}");
+    legacy_restore::append(cluster, &journal("journal"), "ops", &ops.concat()).await;
+    let events = legacy_restore::events(1);
+    legacy_restore::append(cluster, &journal("evlog.journal"), "raw", &events).await;
+}
+
+/// The backup `good` in `dir` has a small worker, and one that takes most of its bytes.
+async fn only_the_wanted_worker_is_read(dir: &Path) {
+    let restore = async |worker: &str| {
+        let script = format!(
+            "$0 backup restore good {worker} --to one --scratch scratch >&2; rm -r one
+            sed -n 's/[rw]char: //p' /proc/$$/io"
+        );
+        let mut command = cli::command_of("sh".as_ref());
+        command.args(["-ec", &script]).arg(cli::binary());
+        command.current_dir(dir);
+        cli::run(command, &[]).await
+    };
+    let _ = restore("shell/bulk").await.done();
+
+    // Every byte of a chunk has a checksum, even if its file is not read whole.
+    let middle = pattern(1, BULK_BYTES as u64 / 2, 16);
+    for file in std::fs::read_dir(dir.join("good/image")).unwrap() {
+        let path = file.unwrap().path();
+        let bytes = std::fs::read(&path).unwrap();
+        if let Some(at) = bytes.windows(middle.len()).position(|it| *it == middle[..]) {
+            super::flip_the_byte(&path, at as u64);
+        }
+    }
+    let _ = restore("shell/bulk")
+        .await
+        .exits_with(6, &["the backup good is corrupt"]);
+    assert!(!dir.join("one").exists());
+
+    // A legacy worker's restore reads its peers' journals too.
+    for worker in ["shell/w", "wallaroo/worker2"] {
+        let counts = restore(worker).await.done().stdout;
+        let is_little = |bytes: &str| bytes.parse::<usize>().unwrap() < BULK_BYTES / 4;
+        assert!(counts.lines().all(is_little), "read and written: {counts}");
+    }
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_gives_the_files_of_each_kind_of_worker_and_contacts_nobody() {
@@ -33,12 +91,14 @@ async fn a_backup_gives_the_files_of_each_kind_of_worker_and_contacts_nobody() {
     ] {
         legacy_restore::append(&cluster, &format!("{old}.{name}"), kind, &bytes).await;
     }
+    append(&cluster, "shell/bulk/log", &pattern(1, 0, BULK_BYTES)).await;
+    add_legacy_peer(&cluster).await;
     let _ = run("backup create good").await.done();
 
     phase("every worker is restored, and none is fenced");
     let verified = run("backup verify good --restore -o json").await.done();
     assert_eq!(verified.stderr, "");
-    assert_eq!(verified.json()["workers"].as_array().unwrap().len(), 3);
+    assert_eq!(verified.json()["workers"].as_array().unwrap().len(), 5);
     lively.acked_at_least(lively.acked().number + 2).await;
     lively.kill9();
 
@@ -75,6 +135,7 @@ async fn a_backup_gives_the_files_of_each_kind_of_worker_and_contacts_nobody() {
     ] {
         let _ = restore(words).await.exits_with(code, &[said]);
     }
+    only_the_wanted_worker_is_read(&dir).await;
     for port in ports {
         port.set_nonblocking(true).unwrap();
         assert!(port.accept().is_err(), "{port:?} was contacted");

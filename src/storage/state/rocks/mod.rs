@@ -19,6 +19,7 @@
 //! | `cursor.rs` | chunks in key order, wherever their bytes are |
 //! | `segments.rs` | the segments of the log that have some |
 //! | `place.rs` | where a chunk is in them |
+//! | `locate.rs` | where an image has some journals in them |
 //! | `usage.rs` | how much of each segment is used |
 //! | `waste.rs` | which of them are worth emptying |
 //! | `garbage.rs` | emptying those segments |
@@ -40,6 +41,7 @@ mod engine_rocksdb;
 mod errors;
 mod garbage;
 mod layout;
+mod locate;
 mod place;
 mod repair;
 mod segments;
@@ -57,6 +59,7 @@ use self::engine_memory as engine;
 #[cfg(feature = "rocksdb")]
 use self::engine_rocksdb as engine;
 pub(crate) use self::errors::names_a_disk_error;
+pub(crate) use self::locate::{check_located, is_segment, locate};
 pub(super) use self::repair::noted_damage;
 pub(crate) use self::segments::give_back_segments;
 pub(super) use self::store::verify;

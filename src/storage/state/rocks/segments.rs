@@ -487,7 +487,7 @@ fn is_near(first: &Place, end: u64, next: &Place) -> bool {
         && next.end() - u64::from(first.offset) <= SPAN_BYTES_MAX
 }
 
-fn file_name(segment: u64) -> String {
+pub(super) fn file_name(segment: u64) -> String {
     format!("{PREFIX}{segment:016x}{SUFFIX}")
 }
 

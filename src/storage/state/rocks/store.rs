@@ -2,7 +2,8 @@
 
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, RwLock, atomic::Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 
 use bytes::Bytes;
 
@@ -60,6 +61,7 @@ pub struct RocksStore {
     writer: Mutex<()>,
     /// Locked by flushes and snapshots: when one ends, it frees what it has made durable itself.
     flusher: Mutex<()>,
+    frees_space: AtomicBool,
     pub(super) quarantine: Quarantine,
 }
 
@@ -113,6 +115,7 @@ impl RocksStore {
             current: RwLock::new(Arc::new(database)),
             writer: Mutex::new(()),
             flusher: Mutex::new(()),
+            frees_space: AtomicBool::new(true),
             quarantine: Quarantine::default(),
         }
     }
@@ -213,7 +216,8 @@ impl RocksStore {
         work: impl FnOnce() -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
         // After a compaction that meets a corrupt table, RocksDB takes no more writes.
-        if self.quarantine.summary().of_tables.is_some() {
+        let has_corrupt_tables = self.quarantine.summary().of_tables.is_some();
+        if has_corrupt_tables || !self.frees_space.load(Ordering::Relaxed) {
             return Ok(());
         }
         match self.reporting(work()) {
@@ -525,6 +529,10 @@ impl StateStore for RocksStore {
         drop(current);
         old.remove_when_dropped();
         Ok(state)
+    }
+
+    fn stop_freeing_space(&self) {
+        self.frees_space.store(false, Ordering::Relaxed);
     }
 
     fn garbage_bytes(&self) -> Result<u64, StorageError> {

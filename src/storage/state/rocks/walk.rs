@@ -136,7 +136,7 @@ impl Database {
         Ok(from_number(low))
     }
 
-    fn first_of(
+    pub(super) fn first_of(
         &self,
         family: &ColumnFamily,
         (from, to): (Position, Position),
