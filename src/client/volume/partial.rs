@@ -1,11 +1,15 @@
 //! Fetches a part of a volume: only some of its paths, or only what differs from the files that are there.
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::{self, Write},
+    path::{Path, PathBuf},
+};
 
 use prost::Message;
 
 use super::{
-    format::{DATA_DIR, TABLE_FILES, Tree, data_path},
+    format::{DATA_DIR, Name, Slot, TABLE_FILES, Tree, data_path},
     resync::files::Files,
 };
 use crate::{
@@ -23,6 +27,7 @@ use crate::{
 
 /// The bytes that each member has sent, by its address.
 type Received = BTreeMap<String, u64>;
+type Apply = fn(&mut Files, pb::FileParts) -> io::Result<()>;
 
 /// The caller checks afterwards that the journal was not cut since it has chosen the position.
 pub(in crate::client) struct PartialCopy<'a> {
@@ -50,15 +55,15 @@ impl PartialCopy<'_> {
         };
         let mut received = Received::new();
         let tables = TABLE_FILES.map(|it| whole(it.into())).into();
-        if !is_served(self.read_ranges(tables, &mut received).await)? {
+        if !is_served(self.read_ranges(tables, Files::fill, &mut received).await)? {
             return Ok(None);
         }
 
         let directory = self.directory.clone();
         let only = only.to_vec();
-        let tree = task::blocking(move || Tree::load(&directory)?.only(&only)).await?;
-        let files = tree.file_inodes().into_iter().map(data_path).map(whole);
-        let read = self.read_ranges(files.collect(), &mut received).await;
+        let inodes = task::blocking(move || keep_only(&directory, &only)).await?;
+        let files = inodes.into_iter().map(data_path).map(whole).collect();
+        let read = self.read_ranges(files, Files::fill, &mut received).await;
         Ok(is_served(read)?.then_some(received))
     }
 
@@ -72,10 +77,10 @@ impl PartialCopy<'_> {
                 hashes: true,
                 ..self.request().await?
             };
-            let mut files = self.read(request, &mut received).await?;
+            let mut files = self.read(request, Files::apply_all, &mut received).await?;
             let differing = task::blocking(move || files.remove_others().map(|()| files.differing));
             let differing = differing.await.map_err(|error| self.failed(error))?;
-            self.read_ranges(differing.into_list(), &mut received)
+            self.read_ranges(differing.into_list(), Files::apply_all, &mut received)
                 .await?;
 
             let received = ByteSize(received.values().sum());
@@ -96,6 +101,7 @@ impl PartialCopy<'_> {
     async fn read_ranges(
         &self,
         mut ranges: Vec<pb::FileRange>,
+        apply: Apply,
         received: &mut Received,
     ) -> Result<(), ClientError> {
         for range in &mut ranges {
@@ -106,7 +112,7 @@ impl PartialCopy<'_> {
                 ranges: some.into(),
                 ..self.request().await?
             };
-            self.read(request, received).await?;
+            self.read(request, apply, received).await?;
         }
         Ok(())
     }
@@ -114,6 +120,7 @@ impl PartialCopy<'_> {
     async fn read(
         &self,
         request: pb::ReadFilesRequest,
+        apply: Apply,
         received: &mut Received,
     ) -> Result<Files, ClientError> {
         let mut reader = FilesReader::new(self.client, &self.journal.owner, request);
@@ -133,15 +140,34 @@ impl PartialCopy<'_> {
             for part in &mut parts.parts {
                 part.path = part.path.slice(self.prefix.len()..);
             }
-            let applied = task::blocking(move || files.apply_all(parts).map(|()| files)).await;
+            let applied = task::blocking(move || apply(&mut files, parts).map(|()| files)).await;
             files = applied.map_err(|error| self.failed(error))?;
         }
         Ok(files)
     }
 
-    fn failed(&self, error: std::io::Error) -> ClientError {
+    fn failed(&self, error: io::Error) -> ClientError {
         ClientError::local("write to", &self.directory, error)
     }
+}
+
+/// Leaves only the names of some paths in a volume's table, so that the later steps need not load all names again. Returns the inodes
+/// whose content they need.
+fn keep_only(volume: &Path, only: &[PathBuf]) -> Result<BTreeSet<usize>, ClientError> {
+    let tree = Tree::load(volume)?.only(only)?;
+    let path = volume.join(Name::FILE);
+    let rewrite = || {
+        fs::unless_missing(fs::remove_unsynced(&path))?;
+        let mut table = io::BufWriter::new(fs::open_or_create_private(&path)?);
+        for slot in tree.entries() {
+            let mut bytes = Name::encode(Some(tree.name(slot)));
+            bytes.resize(Name::BYTES, 0);
+            table.write_all(&bytes)?;
+        }
+        table.flush()
+    };
+    rewrite().map_err(|error| ClientError::local("write", &path, error))?;
+    Ok(tree.file_inodes())
 }
 
 /// Returns false for an error that a whole restore may not meet.

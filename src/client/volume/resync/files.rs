@@ -15,7 +15,9 @@ use crate::{
         files::next_data,
         local_journal::MadeFiles,
         volume::{
-            format::{DATA_DIR, TABLE_FILES, TableChecksums, Tree, data_path, inode_of},
+            format::{
+                DATA_DIR, Name, Slot, TABLE_FILES, TableChecksums, Tree, data_path, inode_of,
+            },
             resync::{lengths::shortness, ranges::Ranges},
         },
     },
@@ -63,6 +65,37 @@ impl Files {
 
     pub(crate) fn apply_all(&mut self, parts: FileParts) -> io::Result<()> {
         parts.parts.into_iter().try_for_each(|it| self.apply(it))
+    }
+
+    /// Applies parts to files that began empty, and so have their holes already. A table comes slot by slot, so its neighbouring parts
+    /// are written together.
+    pub(crate) fn fill(&mut self, mut parts: FileParts) -> io::Result<()> {
+        let parts = &mut parts.parts;
+        parts.retain(|it| !matches!(it.content, Some(Content::Zeros(_))));
+        for run in parts.chunk_by(are_near) {
+            let part = match run {
+                [part] => part.clone(),
+                _ => self.join(run)?,
+            };
+            self.apply(part)?;
+        }
+        Ok(())
+    }
+
+    /// One part in place of a run of near ones. Between them it has the bytes that the file has there.
+    fn join(&mut self, run: &[FilePart]) -> io::Result<FilePart> {
+        let (first, last) = (&run[0], &run[run.len() - 1]);
+        let within =
+            |part: &FilePart| usize::try_from(part.offset - first.offset).expect("they are near");
+        let mut bytes = vec![0; within(last) + data_of(last).len()];
+        read_padded(self.file(&first.path)?, &mut bytes, first.offset)?;
+        for part in run {
+            bytes[within(part)..][..data_of(part).len()].copy_from_slice(data_of(part));
+        }
+        Ok(FilePart {
+            content: Some(Content::Data(bytes.into())),
+            ..first.clone()
+        })
     }
 
     pub(crate) fn apply(&mut self, part: FilePart) -> io::Result<()> {
@@ -182,6 +215,25 @@ impl Files {
         };
         Ok(&self.open.insert(open).1)
     }
+}
+
+/// Empty unless the part is data.
+fn data_of(part: &FilePart) -> &[u8] {
+    match &part.content {
+        Some(Content::Data(data)) => data,
+        _ => &[],
+    }
+}
+
+/// Whether two parts are short data of one file, and the second follows the first closely.
+fn are_near(one: &FilePart, next: &FilePart) -> bool {
+    let is_short = |part| (1..=Name::BYTES).contains(&data_of(part).len());
+    let end = one.offset.saturating_add(data_of(one).len() as u64);
+    let gap = next.offset.checked_sub(end);
+    is_short(one)
+        && is_short(next)
+        && one.path == next.path
+        && gap.is_some_and(|it| it < 2 * Name::BYTES as u64)
 }
 
 /// Makes a range of a file read as zeros. One that does so already is not changed.
