@@ -95,7 +95,7 @@ build: packages
 
 # On two cores, RocksDB keeps the second one busy for most of the build. Four code generation units
 # would save about a tenth of the time there, but the servers then take 2 to 3 % more CPU time.
-release python-bench: export CARGO_PROFILE_RELEASE_CODEGEN_UNITS ?= $(if $(filter 1 2,$(shell nproc)),1,16)
+release python-bench compare: export CARGO_PROFILE_RELEASE_CODEGEN_UNITS ?= $(if $(filter 1 2,$(shell nproc)),1,16)
 release: ROCKSDB_OPT = -O2
 release: packages
 	$(call cargo_build,--release)
@@ -197,7 +197,7 @@ lint-python: $(PYTHON)/installed
 	$(MYPY) --strict cluster-tests/machines
 	$(MYPY) --strict cluster-tests/power-cuts
 	$(MYPY) --strict deploy/python deploy/shop cluster-tests/python/package
-	$(MYPY) --disallow-untyped-defs cluster-tests/python/programs
+	MYPYPATH=$(HARNESS_PATH):deploy/python $(MYPY) --disallow-untyped-defs cluster-tests/python/programs
 	stubs=$$(mktemp -d) && trap 'rm -r $$stubs' EXIT && \
 		$(DOS_TEST_PYTHON) -m grpc_tools.protoc -Iproto --python_out=$$stubs --pyi_out=$$stubs --grpc_python_out=$$stubs proto/dos/v1/*.proto && \
 		MYPYPATH=$$stubs $(MYPY) --follow-imports=silent cluster-tests/python/worker.py
@@ -321,10 +321,13 @@ kubernetes-test kubernetes-soak: build csi-program programs $(DOS_TEST_NODES)/in
 
 # Real programs under `run`, on a plain disk, on GlusterFS and dqlite, and with PostgreSQL's own replication, near and at a distance.
 # As root; an hour.
-compare: release ## measure real databases against other kinds of replication
+compare: OPTIMISED_PACKAGE = $(CARGO_TARGET_DIR)/release/python
+compare: release $(PYTHON)/installed ## measure real databases against other kinds of replication
 	@NO_RECOMMENDS=1 .ci/packages python3=python3 ip=iproute2 pgbench=postgresql glusterd=glusterfs-server haproxy=haproxy jq=jq \
-		dqlite-benchmark=go-dqlite zstd=zstd
-	PYTHONPATH=$(HARNESS_PATH) unshare --net --mount --pid --fork --kill-child --mount-proc \
+		dqlite-benchmark=go-dqlite rsync=rsync zstd=zstd
+	PATH="$(PYTHON)/bin:$$PATH" pip install --quiet --disable-pip-version-check --root-user-action ignore --no-build-isolation --no-index \
+		--upgrade --target $(OPTIMISED_PACKAGE) ./deploy/python
+	PYTHONPATH=$(HARNESS_PATH):$(OPTIMISED_PACKAGE) unshare --net --mount --pid --fork --kill-child --mount-proc \
 		python3 -B cluster-tests/python/programs/compare.py $(CARGO_TARGET_DIR)/release/dos-cluster $(COMPARE)
 
 # What backups of 4 GiB upload, and their memory. Needs 14 GB of temporary space.

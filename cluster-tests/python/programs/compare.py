@@ -26,6 +26,7 @@ from pathlib import Path
 from cloud_disks import cloud_disk
 from distant_hosts import NEAR, SUBNET, distant
 from downloads import downloads
+from everyday import everyday
 from large_database import MIB_PER_SCALE, large
 from places import (
     AS_POSTGRES,
@@ -291,6 +292,7 @@ WORKLOADS: dict[str, tuple[Callable[[Site], Figures], str]] = {
     "sqlite": (sqlite, "plain run gluster"),
     "untar": (untar, "plain run gluster"),
     "stream": (stream, "plain run gluster"),
+    "everyday": (everyday, "plain run"),
     "large": (large, "run"),
     "tenants": (tenants, "run"),
 }

@@ -96,10 +96,11 @@ class Site:
     def leader(self) -> int:
         return int(json.loads(shell(f"{self.dos} status -o json"))["leader"][1:]) - 1
 
-    def start_servers(self, more_flags: str = "") -> None:
-        archive = self.top / "archive"
-        shell(f"mkdir {archive}; {self.program} backup keygen {archive}.key 2>&1")
-        flags = f"--archive {archive} --archive-key-file {archive}.key {more_flags}"
+    def start_servers(self, flags: str = "", archives: bool = True) -> None:
+        if archives:
+            archive = self.top / "archive"
+            shell(f"mkdir {archive}; {self.program} backup keygen {archive}.key 2>&1")
+            flags += f" --archive {archive} --archive-key-file {archive}.key"
         for nth, host in enumerate(self.hosts):
             arguments = self.ports[nth].serve(self.disks[nth] / f"n{nth}")
             serve = f"{host.enter} {self.program} {arguments} {flags}"
