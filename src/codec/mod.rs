@@ -7,6 +7,7 @@ pub mod legacy;
 pub mod ops;
 #[cfg(test)]
 mod testing;
+pub(crate) mod volume;
 pub(crate) mod wire;
 
 pub(crate) use checked::CheckedBytes;

@@ -97,6 +97,3 @@ pub(crate) const RANGES_MAX: usize = 30_000;
 pub(crate) const EVENTS_PER_JOB_MAX: usize = 500;
 /// Most events in all. With the longest names they still fit one answer.
 pub(crate) const EVENTS_MAX: usize = 5000;
-
-/// Most paths whose writes a request of `Journals/ReadFiles` asks for.
-pub(crate) const WRITTEN_PATHS_MAX: usize = 64;

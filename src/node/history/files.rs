@@ -16,7 +16,7 @@ use crate::{
     codec::wire::journal_from_pb,
     domain::{
         JournalKind, JournalRef, Offset, OffsetRange,
-        limits::{RANGES_MAX, SCRUB_BYTES_PER_SECOND, WRITTEN_PATHS_MAX},
+        limits::{RANGES_MAX, SCRUB_BYTES_PER_SECOND},
     },
     env::time::{self, Duration, Instant},
     node::{
@@ -26,7 +26,7 @@ use crate::{
     pb::{self, FilePart, FileParts, ReadFilesRequest, ReadFilesResponse, file_part::Content},
     rules::{
         Journal, State,
-        fold::{Bounds, Excerpt, Extract, Source, Walk, Writes},
+        fold::{Bounds, Excerpt, Extract, Sought, Source, Walk, Writes},
         history::Shared,
     },
     storage::StorageError,
@@ -291,7 +291,7 @@ impl FilesRead {
         // The walks may have passed indexes that were added meanwhile.
         self.keeper.view().stored().await?;
         if !self.request.records_of.is_empty() {
-            let excerpt = Excerpt::new(&new, self.request.records_of.clone(), self.writes()?);
+            let excerpt = Excerpt::new(&new, self.request.records_of.clone(), self.writes());
             return Ok((Work::Records(excerpt.into()), new.end()));
         }
         if old.iter().chain([&new]).any(|it| it.open_group().is_some()) {
@@ -304,22 +304,12 @@ impl FilesRead {
         Ok((Work::Parts(extract.into()), new.end()))
     }
 
-    fn writes(&self) -> Result<Option<Writes>, End> {
-        let Some(of) = &self.request.writes_of else {
-            return Ok(None);
-        };
-        if of.paths.len() > WRITTEN_PATHS_MAX {
-            return Err(End::Refused("`writes_of` has too many paths"));
-        }
+    fn writes(&self) -> Option<Writes> {
+        let sought = Sought::new(self.request.writes_of.as_ref()?.name.clone());
+        let from = Offset(self.request.since.unwrap_or_default());
         let state = self.keeper.view().read();
-        Ok(Some(Writes {
-            paths: of.paths.clone(),
-            from: Offset(self.request.since.unwrap_or_default()),
-            marks: state
-                .history(self.new.id)
-                .map(|it| it.marks.clone())
-                .unwrap_or_default(),
-        }))
+        let marks = state.history(self.new.id).map(|it| it.marks.clone());
+        Some(Writes::new(sought, from, marks.unwrap_or_default()))
     }
 
     /// Unlike the leader's walks, this one replicates no index, and does not yield to commits.

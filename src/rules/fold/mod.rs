@@ -14,7 +14,7 @@
 //! | `patch.rs` | supplies what the others had |
 //! | `whole.rs` | copies everything instead |
 //! | `extract.rs` | gives parts of the files, such as all that differs between two positions |
-//! | `excerpt.rs` | gives the records of one file |
+//! | `excerpt.rs`, `sought.rs` | give the records of one file, and the times at which the files of one name were written |
 //! | `edit.rs`, `live.rs`, `window.rs` | what both ways use to read records, note their effect, and write new ones |
 
 mod choice;
@@ -24,6 +24,7 @@ mod extract;
 mod index;
 mod live;
 mod patch;
+mod sought;
 mod sweep;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -41,6 +42,7 @@ pub(crate) use self::{
     excerpt::{Excerpt, Writes},
     extract::Extract,
     patch::Patch,
+    sought::Sought,
     usage::{Count, Usage},
     walk::Walk,
     whole::Compactor,

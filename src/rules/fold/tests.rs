@@ -308,6 +308,97 @@ fn hashes_read_a_journal_once_however_few_of_its_ranges_fit_into_memory() {
     }
 }
 
+/// A slot in a volume's table of names.
+fn name_slot(parent: u64, inode: u64, name: &str) -> Vec<u8> {
+    let numbers = [parent, inode, 1].map(u64::to_be_bytes);
+    let body = [numbers.as_flattened(), name.as_bytes()].concat();
+    let length = u16::try_from(body.len()).unwrap().to_be_bytes();
+    [&crc32c::crc32c(&body).to_be_bytes()[..], &length, &body].concat()
+}
+
+#[test]
+fn a_name_selects_its_files_or_else_all() {
+    let included = |writes: &[(u64, &[u8])]| {
+        let mut sought = Sought::new("f".into());
+        for (offset, data) in writes {
+            sought.note(&write("names", *offset, data.to_vec()));
+        }
+        ["data/2", "data/3", "inodes"].map(|it| sought.includes(it.as_bytes()))
+    };
+    let (named, other, below) = (
+        name_slot(1, 2, "f"),
+        name_slot(1, 3, "g"),
+        name_slot(2, 3, "g"),
+    );
+    let both = [&other[..], &vec![0; 512 - other.len()], &named].concat();
+    let (one, all) = ([true, false, false], [true, true, false]);
+
+    assert_eq!(included(&[(0, &other), (512, &[0; 6])]), [false; 3]);
+    assert_eq!(included(&[(0, &both)]), one);
+    assert_eq!(included(&[(10, &both[10..])]), one);
+    assert_eq!(included(&[(0, &named), (512, &below)]), all);
+    assert_eq!(included(&[(0, &below), (512, &named)]), all);
+    assert_eq!(included(&[(0, &named[..20]), (20, &named[20..])]), all);
+}
+
+#[test]
+fn of_a_long_write_only_the_pieces_are_read_in_which_a_second_or_a_version_begins() {
+    use crate::{
+        pb::file_part::Content,
+        rules::history::{Mark, Marks},
+    };
+
+    let pages = || (0..300).map(|nth| write("data/2", nth % 7 * 1000, vec![1; 1000]));
+    let emptied = Op::SetLength {
+        path: "data/2".into(),
+        length: 0,
+    };
+    let named = write("names", 0, name_slot(1, 2, "f"));
+    let ops = [named]
+        .into_iter()
+        .chain(pages())
+        .chain([emptied])
+        .chain(pages());
+    let whole = encoded(ops.chain([write("data/3", 0, "other")]));
+    let mut marks = Marks::default();
+    for (number, offset) in [(1, 100_000), (2, 400_000), (3, end(&whole).0)] {
+        marks.push(Mark {
+            number,
+            unix_ms: number * 1000,
+            offset: Offset(offset),
+        });
+    }
+
+    // The beginning, the end and the time of the writes of each second and version; and the bytes that were read.
+    let told = |piece_bytes| {
+        let mut walk = Walk::new(
+            State::default().layout(&journal(None)),
+            piece_bytes,
+            Vec::new(),
+        );
+        walk.push(vec![whole.clone()]).unwrap();
+        let writes = Writes::new(Sought::new("f".into()), Offset::ZERO, marks.clone());
+        let mut excerpt = Excerpt::new(&walk, "names".into(), Some(writes));
+        let (mut source, mut told) = (Metered(Whole(whole.clone()), 0), Vec::new());
+        for part in std::iter::from_fn(|| excerpt.step(&mut source).unwrap()).flatten() {
+            let Some(Content::Written(it)) = part.content else {
+                continue;
+            };
+            match told.last_mut() {
+                Some((_, end, unix_ms)) if *unix_ms == it.unix_ms && !it.is_emptied => {
+                    *end = it.end
+                }
+                _ => told.push((part.offset, it.end, it.unix_ms)),
+            }
+        }
+        (told, source.1)
+    };
+    let ((by_records, _), (by_indexes, read_bytes)) = (told(u64::MAX), told(10_000));
+    assert_eq!(by_records.len(), 4);
+    assert_eq!(by_indexes, by_records);
+    assert!(read_bytes < 50_000, "{read_bytes}");
+}
+
 /// Counts a journal with one piece for each list of changes, unless its index is too long for that.
 fn counted(pieces: impl IntoIterator<Item = Vec<Op>>) -> Usage {
     let mut walk = Walk::new(

@@ -16,7 +16,7 @@ use crate::{
         volume::format::{self, Name, Slot},
     },
     codec::ops::{OpReader, OpenGroup, Record},
-    domain::{Offset, WorkerRef, limits::WRITTEN_PATHS_MAX},
+    domain::{Offset, WorkerRef},
     pb::{self, file_part::Content},
     rules::history::Marks,
 };
@@ -70,6 +70,9 @@ impl Client {
             let request = pb::ReadFilesRequest {
                 since: Some(stat.own_from().0),
                 records_of: Name::FILE.into(),
+                writes_of: Some(pb::WritesOf {
+                    name: Bytes::copy_from_slice(path.file_name().unwrap_or_default().as_bytes()),
+                }),
                 ..pb::ReadFilesRequest::at(&stat, Offset(span.to))
             };
             Box::pin(listing.read_span(&client, worker, request)).await?;
@@ -108,43 +111,12 @@ impl<F: Fn(u64)> Listing<'_, F> {
         &mut self,
         client: &Client,
         worker: &WorkerRef,
-        mut request: pb::ReadFilesRequest,
+        request: pb::ReadFilesRequest,
     ) -> Result<(), ClientError> {
-        // With the inodes of one file, the server need not read the writes of all others.
-        let mut paths = Vec::new();
-        if let Some(name) = self.path.file_name() {
-            self.span = Span {
-                news_from: u64::MAX,
-                ..Span::default()
-            };
-            self.span.names.sought.0 = name.as_bytes().into();
-            self.read(client, worker, request.clone()).await?;
-            let Names {
-                sought: (_, inodes),
-                directories,
-                ..
-            } = &self.span.names;
-            if inodes.len() < WRITTEN_PATHS_MAX && inodes.is_disjoint(directories) {
-                // No file has inode 0, but an empty list would mean all.
-                let inodes = inodes.iter().chain(&[0]);
-                paths = inodes.map(|it| format::data_path(*it).into()).collect();
-            }
-        }
-
         self.span = Span {
             news_from: request.since.unwrap_or_default(),
             ..Span::default()
         };
-        request.writes_of = Some(pb::WritesOf { paths });
-        self.read(client, worker, request).await
-    }
-
-    async fn read(
-        &mut self,
-        client: &Client,
-        worker: &WorkerRef,
-        request: pb::ReadFilesRequest,
-    ) -> Result<(), ClientError> {
         let mut reader = FilesReader::new(client, worker, request);
         while let Answer::Parts(answer) = reader.next().await? {
             for part in answer.parts {

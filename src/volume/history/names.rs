@@ -22,18 +22,17 @@ pub(super) struct NameChange {
     pub(super) to: Option<PathBuf>,
 }
 
-/// The table of names. A base may divide a slot between two records, so the slots are kept as bytes.
+/// The table of names.
 #[derive(Debug, Default)]
 pub(super) struct Names {
-    slots: HashMap<u64, Vec<u8>>,
+    /// The bytes of each slot, because a base may divide one between two records, and the name that they make.
+    slots: HashMap<u64, (Vec<u8>, Option<Name>)>,
     /// The slots that name each inode. Of a directory's, only one counts.
     of_inode: HashMap<usize, Vec<u64>>,
     /// The slots that have each name of a directory. The one with the highest sequence number counts.
     entries: HashMap<(usize, Box<[u8]>), Vec<u64>>,
-    /// A name, and all inodes that have had it in any directory.
-    pub(super) sought: (Box<[u8]>, HashSet<usize>),
-    /// All inodes that have had an entry.
-    pub(super) directories: HashSet<usize>,
+    /// The others.
+    replaced: HashSet<u64>,
 }
 
 /// An entry before and after a change.
@@ -55,9 +54,7 @@ impl Names {
             }
             Op::SetLength { length: 1.., .. } => return changes,
             Op::SetLength { .. } | Op::Remove { .. } => {
-                self.slots.clear();
-                self.of_inode.clear();
-                self.entries.clear();
+                *self = Self::default();
                 return changes;
             }
         };
@@ -65,11 +62,11 @@ impl Names {
             let within = at % Name::BYTES;
             let (part, rest) = data.split_at(data.len().min(Name::BYTES - within));
             for (old, new) in self.write((at / Name::BYTES) as u64, within, part) {
-                if is_news && old.as_ref().map(key) != new.as_ref().map(key) {
+                if is_news && old.as_ref().map(place) != new.as_ref().map(place) {
                     changes.push(NameChange {
                         inode: old.as_ref().or(new.as_ref()).map_or(0, |it| it.inode),
-                        from: old.map(|it| self.path(it)),
-                        to: new.map(|it| self.path(it)),
+                        from: old.map(|it| self.path(&it)),
+                        to: new.map(|it| self.path(&it)),
                     });
                 }
             }
@@ -81,58 +78,68 @@ impl Names {
 
     /// Returns what a write does to the entry in its slot, and to another file that thereby gets the old name, as in an exchange.
     fn write(&mut self, slot: u64, within: usize, part: &[u8]) -> [Step; 2] {
-        let old = self.entry(slot);
-        if let Some(name) = self.name(slot) {
-            let mut slots = self.entries.remove(&key(&name)).unwrap_or_default();
+        let old = self.entry(slot).cloned();
+        let (mut bytes, name) = self.slots.remove(&slot).unwrap_or_default();
+        if let Some(name) = &name {
+            self.replaced.remove(&slot);
+            self.change_entries(name, |slots| slots.retain(|it| *it != slot));
+            let slots = self.of_inode.entry(name.inode).or_default();
             slots.retain(|it| *it != slot);
-            self.entries
-                .extend((!slots.is_empty()).then(|| (key(&name), slots)));
-            self.of_inode
-                .entry(name.inode)
-                .or_default()
-                .retain(|it| *it != slot);
         }
-        let bytes = self.slots.entry(slot).or_default();
+
         bytes.resize(bytes.len().max(within + part.len()), 0);
         bytes[within..][..part.len()].copy_from_slice(part);
+        let name = format::slot_body(&bytes).and_then(Name::decode);
+        self.slots.insert(slot, (bytes, name.clone()));
         let mut replaced = None;
-        if let Some(name) = self.name(slot) {
-            self.directories.insert(name.parent);
-            if name.name == self.sought.0 {
-                self.sought.1.insert(name.inode);
-            }
-            replaced = self.counting(&name).and_then(|it| self.name(it));
-            self.entries.entry(key(&name)).or_default().push(slot);
+        if let Some(name) = &name {
+            replaced = self.change_entries(name, |slots| slots.push(slot));
             self.of_inode.entry(name.inode).or_default().push(slot);
         }
+
         let successor = old
             .as_ref()
-            .and_then(|it| self.counting(it))
-            .filter(|it| *it != slot)
-            .and_then(|it| self.name(it));
+            .and_then(|it| self.counting(self.entries.get(&key(it))?))
+            .filter(|it| *it != slot);
+        let name_in = |slot: Option<u64>| self.name(slot?).cloned();
         [
-            (old, self.entry(slot)),
-            (replaced.filter(|_| successor.is_some()), successor),
+            (old, name.filter(|_| !self.replaced.contains(&slot))),
+            (name_in(successor.and(replaced)), name_in(successor)),
         ]
     }
 
-    /// The slot that counts for a name.
-    fn counting(&self, name: &Name) -> Option<u64> {
-        let slots = self.entries.get(&key(name))?.iter().copied();
+    /// Changes the slots that have a name. Returns the one that has counted before.
+    fn change_entries(&mut self, name: &Name, change: impl FnOnce(&mut Vec<u64>)) -> Option<u64> {
+        let key = key(name);
+        let mut slots = self.entries.remove(&key).unwrap_or_default();
+        let before = self.counting(&slots);
+        change(&mut slots);
+        if let Some(counting) = self.counting(&slots) {
+            self.replaced.remove(&counting);
+            self.replaced
+                .extend(slots.iter().filter(|it| **it != counting));
+            self.entries.insert(key, slots);
+        }
+        before
+    }
+
+    /// The one that counts among the slots of a name.
+    fn counting(&self, slots: &[u64]) -> Option<u64> {
+        let slots = slots.iter().copied();
         slots.max_by_key(|it| self.name(*it).map(|name| name.sequence))
     }
 
     /// The name in a slot, if it counts.
-    fn entry(&self, slot: u64) -> Option<Name> {
-        self.name(slot).filter(|it| self.counting(it) == Some(slot))
+    fn entry(&self, slot: u64) -> Option<&Name> {
+        self.name(slot).filter(|_| !self.replaced.contains(&slot))
     }
 
-    fn name(&self, slot: u64) -> Option<Name> {
-        Name::decode(format::slot_body(self.slots.get(&slot)?)?)
+    fn name(&self, slot: u64) -> Option<&Name> {
+        self.slots.get(&slot)?.1.as_ref()
     }
 
-    fn path(&self, name: Name) -> PathBuf {
-        let parent = |it: &Name| {
+    fn path(&self, name: &Name) -> PathBuf {
+        let parent = |it: &&Name| {
             let slots = self
                 .of_inode
                 .get(&it.parent)
@@ -152,4 +159,8 @@ impl Names {
 
 fn key(name: &Name) -> (usize, Box<[u8]>) {
     (name.parent, name.name.clone())
+}
+
+fn place(name: &Name) -> (usize, &[u8]) {
+    (name.parent, &name.name)
 }

@@ -28,12 +28,12 @@ pub(crate) use export::read_data;
 pub(crate) use export::{Content, LOSSES, close_like, copy_permissions, copy_xattrs, export};
 pub(crate) use plain_xattrs::{Dropped, has_acl};
 pub(crate) use slots::Slot;
-pub(crate) use slots::body as slot_body;
 pub(crate) use slots::{Inode, Name};
 pub(crate) use slots::{check_range, leaves_valid_slot};
 pub(crate) use tree::Tree;
 pub(crate) use xattrs::Xattrs;
 
+pub(crate) use crate::codec::volume::{DATA_DIR, inode_of, slot_body};
 use crate::{
     client::{ClientError, small_file},
     domain::JournalName,
@@ -50,7 +50,6 @@ pub(crate) const VOLUME_DIR: &str = "store";
 pub(crate) const JOB_VOLUME: &str = ".dos-volume";
 /// What such a journal had instead before release 0.7.0, beside the files under their own names.
 pub(crate) const OLD_ATTRIBUTES_FILE: &str = ".dos-attributes";
-pub(crate) const DATA_DIR: &str = "data";
 pub(crate) const FORMAT_FILE: &str = crate::domain::journal::FORMAT_FILE;
 const FORMAT_BYTES_MAX: usize = 4096;
 /// All files of a volume but those in [`DATA_DIR`].
@@ -120,11 +119,6 @@ pub(crate) fn home_in(directory: &Path) -> PathBuf {
 
 pub(crate) fn data_path(inode: usize) -> String {
     format!("{DATA_DIR}/{inode}")
-}
-
-/// The inverse of [`data_path`].
-pub(crate) fn inode_of(path: &str) -> Option<usize> {
-    path.strip_prefix(DATA_DIR)?.strip_prefix('/')?.parse().ok()
 }
 
 /// The number of a slot in half the space. Tables are far shorter than the largest.

@@ -15,7 +15,15 @@ use bytes::{Buf, BufMut};
 use rustix::fs::{FileType, Timespec};
 
 use super::TableChecksums;
-use crate::{client::local_journal::read_block, codec::ops::Op, domain::Offset, env::fs};
+use crate::{
+    client::local_journal::read_block,
+    codec::{
+        ops::Op,
+        volume::{NAME_SLOT_BYTES, NameFields, SLOTS_MAX, slot_body},
+    },
+    domain::Offset,
+    env::fs,
+};
 
 /// The content of a slot.
 pub(crate) trait Slot: Sized {
@@ -24,7 +32,7 @@ pub(crate) trait Slot: Sized {
     /// The distance between two slots.
     const BYTES: usize;
     /// Most slots of a table.
-    const COUNT_MAX: usize = 1 << 24;
+    const COUNT_MAX: usize = SLOTS_MAX;
 
     fn decode(body: &[u8]) -> Option<Self>;
 
@@ -145,19 +153,24 @@ impl Name {
 
 impl Slot for Name {
     const FILE: &str = crate::domain::journal::NAMES_FILE;
-    const BYTES: usize = 512;
+    const BYTES: usize = NAME_SLOT_BYTES;
 
-    fn decode(mut body: &[u8]) -> Option<Self> {
-        let name = Self {
-            parent: body.try_get_u64().ok()?.try_into().ok()?,
-            inode: body.try_get_u64().ok()?.try_into().ok()?,
-            sequence: body.try_get_u64().ok()?,
-            name: body.into(),
-        };
+    fn decode(body: &[u8]) -> Option<Self> {
+        let NameFields {
+            parent,
+            inode,
+            sequence,
+            name,
+        } = NameFields::decode(body)?;
         // IMPORTANT: no name may lead an export out of its directory.
         let is_special =
-            matches!(body, b"" | b"." | b"..") || body.contains(&b'/') || body.contains(&0);
-        (!is_special && body.len() <= Self::BYTES_MAX).then_some(name)
+            matches!(name, b"" | b"." | b"..") || name.contains(&b'/') || name.contains(&0);
+        (!is_special && name.len() <= Self::BYTES_MAX).then(|| Self {
+            parent,
+            inode,
+            sequence,
+            name: name.into(),
+        })
     }
 
     fn body(&self) -> Vec<u8> {
@@ -257,7 +270,7 @@ pub(crate) fn leaves_valid_slot(volume: &Path, op: &Op) -> io::Result<bool> {
         .iter_mut()
         .skip(usize::try_from(within).unwrap_or(size));
     written.zip(data).for_each(|(old, new)| *old = *new);
-    Ok(body(&slot).is_some())
+    Ok(slot_body(&slot).is_some())
 }
 
 /// Passes the `wanted` slots of a file to `each`, and returns how many it has.
@@ -289,7 +302,7 @@ fn read<S: Slot>(
             let block = read_block(&file, Offset(from as u64), to - from)?;
             for (slot, bytes) in (first..).zip(block.chunks(S::BYTES)) {
                 let is_expected = expected.is_none_or(|it| it.matches::<S>(slot, bytes));
-                let content = match body(bytes).filter(|_| is_expected) {
+                let content = match slot_body(bytes).filter(|_| is_expected) {
                     Some([]) => None,
                     body => Some(body.and_then(S::decode).ok_or_else(|| damaged::<S>(slot))?),
                 };
@@ -298,12 +311,6 @@ fn read<S: Slot>(
         }
     }
     whole(count)
-}
-
-pub(crate) fn body(mut slot: &[u8]) -> Option<&[u8]> {
-    let (checksum, length) = (slot.try_get_u32().ok()?, slot.try_get_u16().ok()?);
-    slot.get(..length.into())
-        .filter(|body| crc32c::crc32c(body) == checksum)
 }
 
 pub(super) fn damaged<S: Slot>(slot: usize) -> io::Error {
@@ -365,6 +372,6 @@ mod tests {
         }
         let mut slot = Name::encode(Some(&name(b"a")));
         slot[9] ^= 1;
-        assert_eq!(body(&slot), None);
+        assert_eq!(slot_body(&slot), None);
     }
 }
