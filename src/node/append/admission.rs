@@ -7,7 +7,7 @@ use std::sync::{
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::pacer::{Paced, Pacer};
+use super::pacer::{Paced, Pacer, StreamId};
 use crate::{
     domain::{Rejected, limits::APPEND_STREAMS_MAX, rejected::what},
     node::status::NodeError,
@@ -39,6 +39,7 @@ pub(in crate::node) struct StreamAdmission {
     stream_bytes_max: u32,
     node: Arc<Semaphore>,
     pacer: Arc<Pacer>,
+    id: StreamId,
     /// How many of its last appends were small, with nothing else under way.
     small_in_a_row: Arc<AtomicUsize>,
     _place: Arc<OwnedSemaphorePermit>,
@@ -84,6 +85,7 @@ impl Admission {
             stream_bytes_max: self.stream_bytes_max,
             node: self.node.clone(),
             pacer: self.pacer.clone(),
+            id: self.pacer.new_stream(),
             small_in_a_row: Arc::default(),
             _place: Arc::new(place),
         })
@@ -104,11 +106,11 @@ impl StreamAdmission {
         let mut paced = None;
         if ahead + bytes as usize > SMALL_BYTES_MAX {
             self.small_in_a_row.store(0, Ordering::Relaxed);
-            paced = Some(self.pacer.admit(bytes as usize).await);
+            paced = Some(self.pacer.admit(self.id, bytes as usize).await);
         } else if ahead == 0
             && self.small_in_a_row.fetch_add(1, Ordering::Relaxed) >= SMALL_IN_A_ROW
         {
-            self.pacer.note_small();
+            self.pacer.note_small(self.id);
         }
         let node = self.node.acquire_many_owned(bytes).await.expect(closed);
         Permit {

@@ -3,6 +3,8 @@
 //! Bulk appends beyond those that keep disks and links busy only queue. So while somebody makes small appends, they are admitted in
 //! turn, within a window. That grows while they take little longer than one of them takes alone, and shrinks when they take longer.
 //! A writer of one small append after the other would still wait behind bulk each time, so it gets a share of the time for itself.
+//!
+//! No stream is paced for its own small appends, because those wait for its earlier bytes in any case.
 
 use std::{sync::Arc, time::Duration};
 
@@ -33,9 +35,15 @@ pub(super) struct Pacer {
     settled: Notify,
 }
 
+/// Tells the streams of one pacer apart.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct StreamId(u64);
+
 #[derive(Debug, Default)]
 struct State {
-    small_at: Option<Instant>,
+    streams: u64,
+    /// The last two streams that have made a small append, the later one first, and when they did.
+    small: [Option<(StreamId, Instant)>; 2],
     /// When the period began, and how many small appends were delayed in it.
     period: Option<(Instant, usize)>,
     under_way: usize,
@@ -55,30 +63,40 @@ pub(super) struct Paced {
 }
 
 impl Pacer {
-    pub(super) fn expects_small(&self) -> bool {
-        self.state.lock().expects_small()
+    pub(super) fn new_stream(&self) -> StreamId {
+        let mut state = self.state.lock();
+        state.streams += 1;
+        StreamId(state.streams)
     }
 
-    pub(super) fn note_small(&self) {
+    pub(super) fn expects_small(&self) -> bool {
+        self.state.lock().expects_small_beside(None)
+    }
+
+    pub(super) fn note_small(&self, by: StreamId) {
         let (mut state, now) = (self.state.lock(), Instant::now());
-        state.small_at = Some(now);
+        let other = state.small.into_iter().flatten().find(|it| it.0 != by);
+        state.small = [Some((by, now)), other];
         if state.under_way > 0 {
             state.period.get_or_insert((now, 0)).1 += 1;
         }
     }
 
     /// Waits until a bulk append may go.
-    pub(super) async fn admit(self: Arc<Self>, bytes: usize) -> Paced {
+    pub(super) async fn admit(self: Arc<Self>, by: StreamId, bytes: usize) -> Paced {
         let turn = async {
+            if !self.state.lock().expects_small_beside(Some(by)) {
+                return None;
+            }
             let turn = self.turn.lock().await;
             if self.state.lock().ends_busy_period() {
                 time::sleep(PAUSE).await;
                 self.state.lock().period = None;
             }
-            while !self.state.lock().admits(bytes) {
+            while !self.state.lock().admits(by, bytes) {
                 self.settled.notified().await;
             }
-            turn
+            Some(turn)
         };
         let _turn = time::timeout(WAIT_MAX, turn).await;
         let mut state = self.state.lock();
@@ -99,16 +117,17 @@ impl State {
         ended.is_some_and(|(began, delayed)| delayed >= DELAYED_MIN && began.elapsed() < 2 * PERIOD)
     }
 
-    fn expects_small(&self) -> bool {
-        self.small_at.is_some_and(|at| at.elapsed() <= EXPECTED_FOR)
+    fn expects_small_beside(&self, stream: Option<StreamId>) -> bool {
+        let mut small = self.small.into_iter().flatten();
+        small.any(|(by, at)| Some(by) != stream && at.elapsed() <= EXPECTED_FOR)
     }
 
-    fn admits(&self, bytes: usize) -> bool {
+    fn admits(&self, by: StreamId, bytes: usize) -> bool {
         let now = Instant::now();
         let is_known = self
             .alone
             .is_some_and(|(took, at)| now < at + took * PROBE_AFTER);
-        !self.expects_small()
+        !self.expects_small_beside(Some(by))
             || self.under_way == 0
             || is_known && self.under_way + bytes <= self.window.max(WINDOW_BYTES_MIN)
     }
@@ -139,14 +158,15 @@ mod tests {
     use super::*;
     use crate::env::task;
 
+    const BULK: StreamId = StreamId(1);
+    const OTHER: StreamId = StreamId(2);
+
     /// How many bulk appends are ahead of the last one of many, behind a disk that takes `each` and a link that adds `way`.
-    async fn ahead(beside_small: bool, each: u64, way: u64) -> usize {
+    async fn ahead(small: &[StreamId], each: u64, way: u64) -> usize {
         let (pacer, mut free_at, mut ahead) = (Arc::<Pacer>::default(), Instant::now(), 0);
         for _ in 0..80 {
-            if beside_small {
-                pacer.note_small();
-            }
-            let paced = pacer.clone().admit(WINDOW_BYTES_MIN).await;
+            small.iter().for_each(|it| pacer.note_small(*it));
+            let paced = pacer.clone().admit(BULK, WINDOW_BYTES_MIN).await;
             ahead = paced.ahead / WINDOW_BYTES_MIN;
             free_at = free_at.max(Instant::now()) + Duration::from_millis(each);
             task::spawn(async move {
@@ -161,9 +181,9 @@ mod tests {
     async fn share(nth: u128) -> u128 {
         let (pacer, began) = (Arc::<Pacer>::default(), Instant::now());
         for number in 0..500 {
-            let _paced = pacer.clone().admit(WINDOW_BYTES_MIN).await;
+            let _paced = pacer.clone().admit(BULK, WINDOW_BYTES_MIN).await;
             if number % nth == 0 {
-                pacer.note_small();
+                pacer.note_small(OTHER);
             }
             time::sleep(Duration::from_millis(2)).await;
         }
@@ -178,9 +198,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn beside_small_appends_bulk_keeps_the_way_busy_and_forms_no_queue() {
-        assert_eq!(ahead(false, 5, 0).await, 79, "nobody to wait for");
-        assert!(ahead(true, 5, 0).await <= 2, "a near disk");
-        assert!(ahead(true, 1, 30).await >= 8, "a long way");
-        assert!(ahead(true, 1, 1500).await >= 25, "slow syncs");
+        assert_eq!(ahead(&[], 5, 0).await, 79, "nobody to wait for");
+        assert_eq!(ahead(&[BULK], 5, 0).await, 79, "only its own commits");
+        assert!(ahead(&[OTHER, BULK, BULK], 5, 0).await <= 2, "both commit");
+        assert!(ahead(&[OTHER], 5, 0).await <= 2, "a near disk");
+        assert!(ahead(&[OTHER], 1, 30).await >= 8, "a long way");
+        assert!(ahead(&[OTHER], 1, 1500).await >= 25, "slow syncs");
     }
 }
