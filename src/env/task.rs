@@ -1,6 +1,8 @@
 //! Tasks, blocking work, and the single writer behind a bounded queue.
 
 use std::future::Future;
+use std::sync::Arc;
+use std::thread::Thread;
 use std::time::Duration;
 
 pub use tokio::task::{AbortHandle, JoinError, JoinHandle, JoinSet, yield_now};
@@ -148,12 +150,35 @@ pub struct WorkerQueue<T> {
     sender: std::sync::mpsc::SyncSender<T>,
     #[cfg(sim)]
     sender: tokio::sync::mpsc::Sender<T>,
+    /// Dropped after the sender, so that the worker sees the end of the queue.
+    worker: Arc<Wake>,
+}
+
+/// Wakes a worker's thread when it is dropped. In a simulation the queue itself wakes the worker.
+#[derive(Debug)]
+pub struct Wake(Option<Thread>);
+
+impl Drop for Wake {
+    fn drop(&mut self) {
+        self.0.iter().for_each(Thread::unpark);
+    }
+}
+
+impl Wake {
+    /// Wakes the worker after the tasks that are ready now. A thread that is woken often takes the
+    /// caller's processor, and so would delay them.
+    pub fn after_ready_tasks(self) {
+        if self.0.is_some() {
+            spawn(async move { drop(self) });
+        }
+    }
 }
 
 impl<T> Clone for WorkerQueue<T> {
     fn clone(&self) -> Self {
         Self {
             sender: self.sender.clone(),
+            worker: self.worker.clone(),
         }
     }
 }
@@ -161,20 +186,26 @@ impl<T> Clone for WorkerQueue<T> {
 impl<T> WorkerQueue<T> {
     /// Queues an item, in call order, or refuses at once: never waits.
     pub fn try_send(&self, item: T) -> Result<(), QueueError> {
+        self.try_send_without_waking(item).map(drop)
+    }
+
+    /// The same, but a worker that sleeps is woken only when the result is dropped.
+    pub fn try_send_without_waking(&self, item: T) -> Result<Wake, QueueError> {
         #[cfg(not(sim))]
         {
             self.sender.try_send(item).map_err(|error| match error {
                 std::sync::mpsc::TrySendError::Full(_) => QueueError::Full,
                 std::sync::mpsc::TrySendError::Disconnected(_) => QueueError::Ended,
-            })
+            })?;
         }
         #[cfg(sim)]
         {
             self.sender.try_send(item).map_err(|error| match error {
                 tokio::sync::mpsc::error::TrySendError::Full(_) => QueueError::Full,
                 tokio::sync::mpsc::error::TrySendError::Closed(_) => QueueError::Ended,
-            })
+            })?;
         }
+        Ok(Wake(self.worker.0.clone()))
     }
 }
 
@@ -189,17 +220,19 @@ pub fn spawn_worker<W: BatchWorker>(
     #[cfg(not(sim))]
     {
         let (sender, receiver) = std::sync::mpsc::sync_channel(queue_len);
-        std::thread::Builder::new()
+        let running = std::thread::Builder::new()
             .name(name.to_owned())
             .spawn(move || run(&receiver, limits, worker))?;
-        Ok(WorkerQueue { sender })
+        let worker = Arc::new(Wake(Some(running.thread().clone())));
+        Ok(WorkerQueue { sender, worker })
     }
     #[cfg(sim)]
     {
         let _ = name;
         let (sender, receiver) = tokio::sync::mpsc::channel(queue_len);
         tokio::spawn(run(receiver, limits, worker));
-        Ok(WorkerQueue { sender })
+        let worker = Arc::new(Wake(None));
+        Ok(WorkerQueue { sender, worker })
     }
 }
 
@@ -228,34 +261,35 @@ fn run<W: BatchWorker>(
     limits: BatchLimits,
     mut worker: W,
 ) {
-    use std::sync::mpsc::RecvTimeoutError;
+    use std::{sync::mpsc::TryRecvError, thread};
+
+    use super::time::uptime;
 
     let mut batch = Vec::new();
     let mut left_over = None;
-    let mut idle = true;
+    let mut idle_at: Option<Duration> = None;
     loop {
-        let first = match left_over.take() {
-            Some(item) => item,
-            None if idle => match receiver.recv() {
-                Ok(item) => item,
-                Err(_) => break,
-            },
-            None => match receiver.recv_timeout(IDLE_AFTER) {
-                Ok(item) => item,
-                Err(RecvTimeoutError::Disconnected) => break,
-                Err(RecvTimeoutError::Timeout) => {
-                    worker.idle();
-                    idle = true;
-                    continue;
+        let first = match left_over.take().map_or_else(|| receiver.try_recv(), Ok) {
+            Ok(item) => item,
+            Err(TryRecvError::Disconnected) => break,
+            Err(TryRecvError::Empty) => {
+                match idle_at.map(|at| at.saturating_sub(uptime())) {
+                    None => thread::park(),
+                    Some(Duration::ZERO) => {
+                        worker.idle();
+                        idle_at = None;
+                    }
+                    Some(left) => thread::park_timeout(left),
                 }
-            },
+                continue;
+            }
         };
-        idle = false;
         batch.push(first);
         left_over = gather::<W>(&mut batch, limits, || receiver.try_recv().ok());
         worker.write(&mut batch);
         batch.clear();
         worker.sync();
+        idle_at = Some(uptime() + IDLE_AFTER);
     }
     worker.stop();
 }

@@ -30,6 +30,9 @@ use crate::{
 /// Most payload of one replication request, in bytes, but for its first entry.
 const REPLICATION_BYTES_MAX: usize = 1024 * 1024;
 
+/// With more bytes waiting for the disk, the log is under load, and its writer must not wait for other tasks.
+const COMMIT_BYTES_MAX: usize = 16 << 10;
+
 /// How long a member's replication pauses that needs what was purged.
 const PURGED_PAUSE: Duration = Duration::from_millis(100);
 
@@ -206,13 +209,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             .into_iter()
             .inspect(|it| is_routine = is_routine && only_renews_leases(it));
         let entries = entries.map(entry_to_wal).collect();
-        self.wal
-            .append_as(
-                entries,
-                is_routine,
-                Box::new(move |synced| callback.io_completed(synced)),
-            )
-            .map_err(io::Error::from)
+        let on_durable = Box::new(move |synced| callback.io_completed(synced));
+        let writer = self.wal.append_as(entries, is_routine, on_durable)?;
+        // A follower's sync ends later than the leader's, so the leader sends a lone commit first.
+        if self.wal.queued_bytes() <= COMMIT_BYTES_MAX {
+            writer.after_ready_tasks();
+        }
+        Ok(())
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {

@@ -75,7 +75,7 @@ use self::{request::Request, writer::Writer};
 use super::{StorageError, WriteGate, running_reads};
 use crate::codec::CheckedBytes;
 use crate::env::limits;
-use crate::env::task::{self, BatchLimits, QueueError, WorkerQueue, spawn_worker};
+use crate::env::task::{self, BatchLimits, QueueError, Wake, WorkerQueue, spawn_worker};
 
 /// The longest payload of one entry, in bytes.
 pub(crate) const ENTRY_BYTES_MAX: usize = 2 << 20;
@@ -352,17 +352,17 @@ impl Wal {
         entries: Vec<LogEntry>,
         on_durable: OnDurable,
     ) -> Result<(), StorageError> {
-        self.append_as(entries, false, on_durable)
+        self.append_as(entries, false, on_durable).map(drop)
     }
 
     /// The same. Entries that only renew leases (`is_routine`) are synced like all others, but the
-    /// marker and the committed mark get no syncs for them.
+    /// marker and the committed mark get no syncs for them. The writer is woken when the result is dropped.
     pub(crate) fn append_as(
         &self,
         entries: Vec<LogEntry>,
         is_routine: bool,
         on_durable: OnDurable,
-    ) -> Result<(), StorageError> {
+    ) -> Result<Wake, StorageError> {
         let mut memory = self.shared.lock();
         memory.check_open()?;
         memory.check_append(&entries)?;
@@ -376,15 +376,16 @@ impl Wal {
             bytes,
             on_durable,
         };
-        if let Err(error) = self.send(request) {
+        let queued = self.queue.try_send_without_waking(request);
+        let wake = queued.map_err(|error| {
             self.shared.take_queued(bytes);
-            return Err(error);
-        }
+            self.refusal(error)
+        })?;
         memory.append(entries);
         if !is_routine {
             self.shared.background_reads.note_append(bytes);
         }
-        Ok(())
+        Ok(wake)
     }
 
     /// Saves a vote. The ticket resolves when the vote is durable, and everything before it too.
@@ -614,12 +615,16 @@ impl Wal {
     }
 
     fn send(&self, request: Request) -> Result<(), StorageError> {
-        self.queue.try_send(request).map_err(|error| match error {
+        self.queue.try_send(request).map_err(|it| self.refusal(it))
+    }
+
+    fn refusal(&self, error: QueueError) -> StorageError {
+        match error {
             QueueError::Full => StorageError::QueueFull {
                 queued_max: self.shared.queue_len,
             },
             QueueError::Ended => self.shared.ended(),
-        })
+        }
     }
 }
 
