@@ -521,15 +521,9 @@ pub fn release(file: &File, from: u64, bytes: u64) -> io::Result<()> {
 /// Whether [`release`] discards dirty pages in this directory, as ext4 does since Linux 6.15.
 /// Elsewhere the kernel may write them first, and block the file meanwhile.
 pub(crate) fn punches_without_writing(directory: &Path) -> bool {
-    static IS_NEW_KERNEL: std::sync::LazyLock<bool> = std::sync::LazyLock::new(|| {
-        let system = rustix::system::uname();
-        let release = system.release().to_string_lossy();
-        let numbers = release
-            .split(['.', '-'])
-            .map_while(|it| it.parse::<u32>().ok());
-        numbers.ge([6, 15])
-    });
-    !cfg!(sim) && *IS_NEW_KERNEL && rustix::fs::statfs(directory).is_ok_and(|it| it.f_type == EXT4)
+    !cfg!(sim)
+        && is_linux_since(6, 15)
+        && rustix::fs::statfs(directory).is_ok_and(|it| it.f_type == EXT4)
 }
 
 pub(super) const EXT4: rustix::fs::FsWord = 0xef53;
@@ -650,10 +644,9 @@ impl FileSystem {
 }
 
 /// Whether the kernel has at least this version; false if that is not known.
-#[cfg(not(sim))]
-fn is_linux_since(major: u32, minor: u32) -> bool {
-    let release = read("/proc/sys/kernel/osrelease").unwrap_or_default();
-    let release = String::from_utf8_lossy(&release);
+pub(crate) fn is_linux_since(major: u32, minor: u32) -> bool {
+    let system = rustix::system::uname();
+    let release = system.release().to_string_lossy();
     let mut numbers = release.split(|c: char| !c.is_ascii_digit());
     let mut number = || numbers.next()?.parse::<u32>().ok();
     number().zip(number()) >= Some((major, minor))

@@ -31,9 +31,14 @@ impl Usage {
 
     /// Notes that a thread has opened a file.
     pub(super) fn note_open(&self, thread: u32, writes: bool) {
-        if !self.opened.initialized() && (writes || may_be_program(thread)) {
+        if !self.is_used() && (writes || may_be_program(thread)) {
             self.opened.set(()).ok();
         }
+    }
+
+    /// Once this is true, no more opens need to be noted.
+    pub(super) fn is_used(&self) -> bool {
+        self.opened.initialized()
     }
 
     /// Warns the user and tells the cluster, and takes that back at the first use.

@@ -5,6 +5,7 @@
 
 mod convert;
 mod modes;
+mod opens;
 mod reads;
 mod unanswered;
 mod xattrs;
@@ -28,7 +29,6 @@ use fuser::{
     ReplyStatfs, ReplyWrite, ReplyXattr, Request, SecurityContext, SetAttr, TimeOrNow, Whence,
     WriteFlags, XattrFlags,
 };
-use glob::{MatchOptions, Pattern};
 use rustix::fs::OFlags;
 
 use super::{
@@ -46,6 +46,8 @@ use crate::{
 };
 use convert::{attributes, entry, file_type, number, open_flags, timespec};
 use modes::NewFile;
+pub(super) use opens::Opens;
+use opens::{PLAIN, SYNCED};
 use reads::Read;
 pub(super) use reads::Reads;
 pub(super) use unanswered::Unanswered;
@@ -53,15 +55,11 @@ pub(super) use unanswered::Unanswered;
 const CACHED_FOR: Duration = Duration::from_hours(24 * 365);
 /// Below `COMPARED_BYTES`, so every comparison of two journals includes a record's header.
 const WRITE_BYTES_MAX: u32 = 512 << 10;
-/// A bit of a handle: its writes wait like an `fsync`.
-const SYNCED: u64 = 1;
-/// Another one: it is open for reading and writing, so the file may be mapped and changed in memory.
-const MAPPABLE: u64 = 2;
 
 #[derive(Debug)]
 pub(super) struct Requests {
     pub(super) live: Arc<LiveVolume>,
-    pub(super) sync_writes: Vec<Pattern>,
+    pub(super) opens: Opens,
     /// Then a sync is neither noted nor awaited, so no change of names counts as a commit either.
     pub(super) syncs_at_gate: bool,
     pub(super) is_unmounted: Arc<AtomicBool>,
@@ -128,32 +126,6 @@ impl Requests {
         links::outside_directory(top, &parent.join(target))
     }
 
-    /// Opens a file. One whose name is not known any more counts as matching `--sync-writes`.
-    fn handle(&self, volume: &mut Volume, number: usize, flags: OpenFlags) -> FileHandle {
-        let options = MatchOptions {
-            require_literal_separator: true,
-            ..MatchOptions::new()
-        };
-        let matches = |pattern: &Pattern| {
-            volume.path_of(number).is_none_or(|path| {
-                let names = [path.as_os_str(), path.file_name().unwrap_or_default()];
-                names
-                    .iter()
-                    .any(|name| pattern.matches_with(&name.to_string_lossy(), options))
-            })
-        };
-        let mut handle = if self.sync_writes.iter().any(matches) {
-            SYNCED
-        } else {
-            0
-        };
-        if open_flags(flags) & OFlags::RWMODE == OFlags::RDWR {
-            handle |= MAPPABLE;
-        }
-        volume.open(number, handle & MAPPABLE != 0);
-        FileHandle(handle)
-    }
-
     /// Hides the coming change of an inode's length or links, until its request is answered.
     fn hide(
         &self,
@@ -168,6 +140,16 @@ impl Requests {
     fn forget_attributes(&self, inode: INodeNo) {
         if let Some(kernel) = self.live.intake.kernel.get() {
             kernel.forget_attributes(number(inode));
+        }
+    }
+
+    /// The kernel caches the entry `..` of a directory, and does not notice that a move changes it.
+    fn forget_parents(&self, volume: &Volume, moved: impl Iterator<Item = usize>) {
+        if let Some(kernel) = self.live.intake.kernel.get() {
+            let is_directory = |it: &usize| volume.inode(*it).is_ok_and(|it| it.is_dir());
+            moved
+                .filter(is_directory)
+                .for_each(|it| kernel.forget_entries(it));
         }
     }
 
@@ -206,8 +188,10 @@ fn kept(waited: Waited) -> io::Result<()> {
 
 impl Filesystem for Requests {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        self.opens.adapt_to(config.capabilities());
         // A default ACL replaces the umask. Without the last flag the kernel asks for `security.capability` before every write.
-        let wanted = InitFlags::FUSE_POSIX_ACL
+        let wanted = InitFlags::FUSE_CACHE_SYMLINKS
+            | InitFlags::FUSE_POSIX_ACL
             | InitFlags::FUSE_DONT_MASK
             | InitFlags::FUSE_HANDLE_KILLPRIV_V2;
         let added = config.add_capabilities(wanted & config.capabilities());
@@ -316,16 +300,7 @@ impl Filesystem for Requests {
     }
 
     fn readlink(&self, request: &Request, inode: INodeNo, reply: ReplyData) {
-        self.read(
-            request,
-            inode,
-            FileHandle(0),
-            0,
-            4096,
-            OpenFlags(0),
-            None,
-            reply,
-        );
+        self.read(request, inode, PLAIN, 0, 4096, OpenFlags(0), None, reply);
     }
 
     fn mknod(
@@ -399,7 +374,7 @@ impl Filesystem for Requests {
         name: &OsStr,
         mode: Mode,
         umask: Mode,
-        flags: OpenFlags,
+        _: OpenFlags,
         _: bool,
         owner: Owner,
         _: &[SecurityContext<'_>],
@@ -409,7 +384,7 @@ impl Filesystem for Requests {
         let new = NewFile::new(FileType::RegularFile, mode, umask, owner);
         let make = |volume: &mut Volume| {
             let stat = new.create(volume, number(parent), name)?;
-            Ok((attributes(&stat), self.handle(volume, stat.number, flags)))
+            Ok((attributes(&stat), self.opens.open(volume, stat.number)))
         };
         let flags = FopenFlags::FOPEN_KEEP_CACHE;
         change!(self, request, parent, reply, make, (file, handle) => reply.created(&CACHED_FOR, &file, Generation(0), handle, flags));
@@ -485,6 +460,9 @@ impl Filesystem for Requests {
                 true => volume.exchange(from, to)?,
                 false => volume.rename(from, to, flags.is_empty())?,
             }
+            if from.0 != to.0 {
+                self.forget_parents(volume, [inode].into_iter().chain(replaced));
+            }
             let commit = is_commit.then(|| {
                 replaced.inspect(|it| volume.announce_removal(*it));
                 let undo = Undo::Rename {
@@ -504,9 +482,12 @@ impl Filesystem for Requests {
     fn open(&self, request: &Request, inode: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
         let writes = open_flags(flags).intersects(OFlags::RWMODE);
         self.usage.note_open(request.pid(), writes);
+        if !self.opens.of_files && self.usage.is_used() {
+            return reply.error(Errno::ENOSYS);
+        }
         let opened = self
             .live
-            .with(|volume| Ok(self.handle(volume, number(inode), flags)));
+            .with(|volume| Ok(self.opens.open(volume, number(inode))));
         answer!(reply, opened, handle => reply.opened(handle, FopenFlags::FOPEN_KEEP_CACHE));
     }
 
@@ -515,14 +496,14 @@ impl Filesystem for Requests {
         &self,
         _: &Request,
         inode: INodeNo,
-        handle: FileHandle,
+        _: FileHandle,
         _: OpenFlags,
         _: Option<LockOwner>,
         _: bool,
         reply: ReplyEmpty,
     ) {
         let release = |volume: &mut Volume| {
-            volume.close(number(inode), handle.0 & MAPPABLE != 0);
+            volume.close(number(inode));
             Ok(())
         };
         self.live.with(release).ok();
@@ -585,7 +566,7 @@ impl Filesystem for Requests {
             if let Some(commit) = self.rhythm.lock().wrote(number(inode)) {
                 send(volume, inode, commit.only_data);
             }
-            if handle.0 & SYNCED != 0 {
+            if handle == SYNCED {
                 volume.commits.note_sync(number(inode), request.pid());
             }
             // The kernel keeps a file locked during a write that extends it.
@@ -593,7 +574,7 @@ impl Filesystem for Requests {
                 inode: number(inode),
                 length,
             });
-            let is_synced = handle.0 & SYNCED != 0;
+            let is_synced = handle == SYNCED;
             // Nobody waits for the kernel's writeback of mapped pages, except a sync.
             let delay = (!is_synced && !is_mapped)
                 .then(|| self.live.note_write(by, from, volume.journal()))
@@ -660,6 +641,14 @@ impl Filesystem for Requests {
         reply: ReplyEmpty,
     ) {
         self.fsync(request, inode, handle, only_data, reply);
+    }
+
+    /// After ENOSYS the kernel opens directories without asking, and caches their entries.
+    fn opendir(&self, _: &Request, _: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+        match self.opens.of_directories {
+            true => reply.opened(PLAIN, FopenFlags::empty()),
+            false => reply.error(Errno::ENOSYS),
+        }
     }
 
     /// `.` and `..` have the positions 0 and 1, an entry has its slot plus 2.
@@ -776,9 +765,10 @@ impl Filesystem for Requests {
         whence: Whence,
         reply: ReplyLseek,
     ) {
-        let found = self
-            .live
-            .with(|volume| volume.seek(number(inode), offset, whence == Whence::Data));
+        let found = self.live.with(|volume| match whence {
+            Whence::Data => volume.seek_data(number(inode), offset),
+            _ => volume.seek_hole(number(inode), offset),
+        });
         answer!(reply, found, at => reply.offset(at));
     }
 }

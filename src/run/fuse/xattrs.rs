@@ -13,10 +13,12 @@ use crate::{
 
 pub(super) fn get(volume: &mut Volume, number: usize, name: &[u8]) -> io::Result<Vec<u8>> {
     let mode = volume.inode(number)?.mode;
-    Ok(volume
-        .xattrs(number)?
-        .get(name, mode)
-        .ok_or(Errno::NODATA)?)
+    // `ls -l` asks for the label of every file, unless the file system says that it has no labels.
+    let missing = match name {
+        b"security.selinux" => Errno::OPNOTSUPP,
+        _ => Errno::NODATA,
+    };
+    Ok(volume.xattrs(number)?.get(name, mode).ok_or(missing)?)
 }
 
 pub(super) fn list(volume: &mut Volume, request: &Request, number: usize) -> io::Result<Vec<u8>> {

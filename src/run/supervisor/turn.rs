@@ -30,7 +30,7 @@ use crate::{
     run::{
         Condition, Event, PendingKill, Ports, engine,
         exec::Turn,
-        fuse::{Reads, Requests, Unanswered},
+        fuse::{Opens, Reads, Requests, Unanswered},
         gate::Gate,
         health::{Health, Obstacle, SAY_AFTER},
         import::Creation,
@@ -312,7 +312,7 @@ impl Supervisor<'_> {
         let requests = Requests {
             live: live.clone(),
             syncs_at_gate: run.syncs_at_gate,
-            sync_writes: run.sync_writes.clone(),
+            opens: Opens::new(run),
             is_unmounted: is_unmounted.clone(),
             rhythm: Mutex::default(),
             unanswered: Unanswered::default(),

@@ -6,6 +6,7 @@
 
 mod commits;
 mod files;
+mod holes;
 mod names;
 mod quota;
 mod rewrite;
@@ -23,7 +24,7 @@ use std::{
 };
 
 use rustix::{
-    fs::{SeekFrom, Timespec},
+    fs::Timespec,
     io::Errno,
     time::{ClockId, clock_gettime},
 };
@@ -54,11 +55,8 @@ pub(super) fn now() -> Timespec {
 struct References {
     /// The kernel's count. The number is not reused before it is 0.
     lookups: u64,
+    /// Counted only where the kernel reports every open and close.
     handles: u32,
-    /// The open handles through which pages may have been changed that the kernel has not written yet.
-    mappable: u32,
-    /// From the first to the last offset that the kernel has read since it knows the inode.
-    read: (u64, u64),
     /// Whether the program overwrites parts of its pages.
     has_partial_writes: bool,
 }
@@ -82,6 +80,7 @@ pub(super) struct Volume<J> {
     pub(super) commits: commits::Commits,
     /// Of the inodes that the kernel knows.
     references: HashMap<usize, References>,
+    cached: holes::Cached,
     /// Slots of names that a rename has replaced.
     replaced: Vec<usize>,
     /// Inodes that nothing refers to.
@@ -104,6 +103,7 @@ impl<J: Journal> Volume<J> {
             files: Files::open(directory, journal)
                 .map_err(|e| ClientError::local("open", directory, e))?,
             references: HashMap::new(),
+            cached: holes::Cached::default(),
             replaced: std::mem::take(&mut tree.replaced).into_iter().collect(),
             // IMPORTANT: in unverified tables, a file may be nameless only on this disk.
             orphans: tree.nameless().rev().filter(|_| is_verified).collect(),
@@ -184,8 +184,8 @@ impl<J: Journal> Volume<J> {
             inode,
             links,
             bytes,
-            // `tar --sparse` takes a file without blocks for one hole.
-            blocks: blocks.max(u64::from(self.references(number).mappable > 0 && bytes > 0)),
+            // `tar --sparse` takes a file without blocks for one hole, but a mapping may have data.
+            blocks: blocks.max(u64::from(bytes > 0 && !inode.is_dir())),
         })
     }
 
@@ -200,7 +200,7 @@ impl<J: Journal> Volume<J> {
         if let Some(references) = self.references.get_mut(&number).filter(|it| it.lookups > 0) {
             references.lookups = references.lookups.saturating_sub(lookups);
             if references.lookups == 0 {
-                references.read = (0, 0);
+                self.cached.forget(number);
             }
             self.drop_if_unknown(number);
             self.collect(number);
@@ -214,16 +214,13 @@ impl<J: Journal> Volume<J> {
         }
     }
 
-    pub(super) fn open(&mut self, number: usize, is_mappable: bool) {
-        let references = self.references.entry(number).or_default();
-        references.handles += 1;
-        references.mappable += u32::from(is_mappable);
+    pub(super) fn open(&mut self, number: usize) {
+        self.references.entry(number).or_default().handles += 1;
     }
 
-    pub(super) fn close(&mut self, number: usize, is_mappable: bool) {
+    pub(super) fn close(&mut self, number: usize) {
         if let Some(references) = self.references.get_mut(&number) {
             references.handles = references.handles.saturating_sub(1);
-            references.mappable = references.mappable.saturating_sub(is_mappable.into());
             self.drop_if_unknown(number);
             self.discount_if_removed(number);
         }
@@ -246,52 +243,12 @@ impl<J: Journal> Volume<J> {
 
     /// The content of a file, of which the kernel is about to cache this range.
     pub(super) fn read(&mut self, number: usize, range: Range<u64>) -> io::Result<Arc<File>> {
-        if let Some(References {
-            read: (from, to), ..
-        }) = self.references.get_mut(&number)
-        {
-            *from = if *to == 0 {
-                range.start
-            } else {
-                range.start.min(*from)
-            };
-            *to = range.end.max(*to);
-        }
+        self.cached.add(number, range);
         self.content(number)
     }
 
     pub(super) fn has_partial_writes(&self, number: usize) -> bool {
         self.references(number).has_partial_writes
-    }
-
-    /// The first offset from `at` on that is in data, or in a hole.
-    ///
-    /// A page of a mapping may have data that only the kernel knows. The kernel must have read that page first, so what it has read
-    /// counts as data while the file may be mapped.
-    pub(super) fn seek(&mut self, number: usize, at: u64, wants_data: bool) -> io::Result<u64> {
-        let (bytes, file) = (self.stat(number)?.bytes, self.content(number)?);
-        let References {
-            mappable,
-            read: (from, to),
-            ..
-        } = self.references(number);
-        let mapped = if mappable > 0 {
-            from.max(at)..to.min(bytes)
-        } else {
-            0..0
-        };
-        if wants_data {
-            return Ok(match rustix::fs::seek(file, SeekFrom::Data(at)) {
-                Ok(found) if found < mapped.start => found,
-                Ok(_) | Err(Errno::NXIO) if !mapped.is_empty() => mapped.start,
-                found => found?,
-            });
-        }
-        Ok(match rustix::fs::seek(&file, SeekFrom::Hole(at))? {
-            hole if !mapped.contains(&hole) => hole,
-            _ if mapped.end == bytes => bytes,
-            _ => rustix::fs::seek(&file, SeekFrom::Hole(mapped.end))?,
-        })
     }
 
     /// Returns the error for the program. Corruption also ends the turn, and leads to a repair.
@@ -317,6 +274,7 @@ impl<J: Journal> Volume<J> {
             && data.iter().all(|byte| *byte == 0)
             && at >= self.files.size(&path)?.0
         {
+            self.cached.add(number, at..at + data.len() as u64);
             match self.allocate(number, at, data.len() as u64, false) {
                 Err(error) if cannot_reserve(&error) => {}
                 allocated => return allocated.map(|()| data.len()),

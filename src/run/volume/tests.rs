@@ -285,7 +285,7 @@ fn a_removed_file_counts_against_the_limit_until_it_is_closed_and_not_until_it_i
         volume.hold(number).unwrap();
         assert!(volume.write(number, 0, &vec![1; 64 << 10]).unwrap() < 64 << 10);
         if is_open {
-            volume.open(number, false);
+            volume.open(number);
         }
         volume.unlink(ROOT, "f".as_ref()).unwrap();
         if is_open {
@@ -293,7 +293,7 @@ fn a_removed_file_counts_against_the_limit_until_it_is_closed_and_not_until_it_i
                 create(&mut volume).unwrap_err().kind(),
                 io::ErrorKind::StorageFull
             );
-            volume.close(number, false);
+            volume.close(number);
         }
         assert_ne!(create(&mut volume).unwrap(), number);
     }

@@ -65,6 +65,16 @@ async fn every_kind_of_file_survives_a_move_an_export_a_restore_and_an_import() 
 }
 
 #[tokio::test]
+async fn cached_files_take_no_requests_and_the_caches_follow_changes() {
+    let Some((cluster, a, _)) = two_hosts().await else {
+        return;
+    };
+    a.sh("$RUN -- env -C /srv/shop python3 $PROGRAMS/caches.py")
+        .await;
+    cluster.finish().await;
+}
+
+#[tokio::test]
 async fn without_a_majority_every_sync_waits_and_nothing_is_lost() {
     let Some((mut cluster, a, b)) = two_hosts().await else {
         return;
