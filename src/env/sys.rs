@@ -59,6 +59,15 @@ fn checked(result: impl Into<i64>) -> io::Result<()> {
         .ok_or_else(io::Error::last_os_error)
 }
 
+/// Writes the changed pages in a range of a file to its disk, and waits for that. Makes nothing durable.
+#[cfg(feature = "cli")]
+pub(crate) fn write_back(file: &std::fs::File, from: u64, bytes: u64) -> io::Result<()> {
+    let flags = libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
+    let (from, bytes) = (from.cast_signed(), bytes.cast_signed());
+    // SAFETY: the call takes only numbers, and the descriptor is open.
+    checked(unsafe { libc::sync_file_range(file.as_raw_fd(), from, bytes, flags) })
+}
+
 /// Sends SIGSTOP to one thread of a process.
 #[cfg(feature = "cli")]
 pub(crate) fn stop_thread(process: i32, thread: i32) -> io::Result<()> {

@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc, OnceLock, Weak,
-        atomic::{AtomicU64, Ordering::SeqCst},
+        atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
     },
     thread::{self, Thread},
     time::Duration,
@@ -26,7 +26,7 @@ use crate::{
         task,
         time::uptime,
     },
-    volume::{LocalVolume, VolumeCopy},
+    volume::{LocalVolume, VolumeCopy, WriteBack},
 };
 
 const PROBE_FILE: &str = "probe";
@@ -36,6 +36,8 @@ const PROBES: u32 = 10;
 const TIMEOUTS_MAX: u32 = 10;
 /// Only a sync of the file system tells that the kernel has dropped a page. By default it writes pages of this age anyway.
 const SYNC_EVERY: Duration = Duration::from_secs(30);
+/// The last part of that time is for writing those pages in small steps.
+const WRITE_BACK_FOR: Duration = Duration::from_secs(10);
 
 /// Cheap to clone. The threads end after the last clone.
 #[derive(Debug, Clone)]
@@ -62,6 +64,11 @@ struct Shared {
     proven_changes: AtomicU64,
     /// The thread that syncs in the background.
     syncing: OnceLock<Thread>,
+    /// Whether its next sync must begin at once.
+    is_sync_urgent: AtomicBool,
+    /// Whether a sync of this file system reports every write that has failed.
+    reports_failures: AtomicBool,
+    write_back: WriteBack,
 }
 
 /// While this lives, the copy is being written. It must be synced after that to be [proven](Disk::prove).
@@ -133,6 +140,9 @@ impl Disk {
             changes: AtomicU64::default(),
             proven_changes: AtomicU64::default(),
             syncing: OnceLock::new(),
+            is_sync_urgent: AtomicBool::default(),
+            reports_failures: AtomicBool::default(),
+            write_back: WriteBack::default(),
         });
         repeat(
             Arc::downgrade(&shared),
@@ -140,7 +150,8 @@ impl Disk {
             Shared::probe_in_time,
         )?;
         let mut is_first = true;
-        let syncing = repeat(Arc::downgrade(&shared), SYNC_EVERY, move |it| {
+        let pause = SYNC_EVERY - WRITE_BACK_FOR;
+        let syncing = repeat(Arc::downgrade(&shared), pause, move |it| {
             it.sync_in_background(std::mem::take(&mut is_first))
         })?;
         shared.syncing.get_or_init(|| syncing);
@@ -162,6 +173,10 @@ impl Disk {
             tracing::error!(directory = %shared.path.display(), "the disk has not answered for {:?}; this host neither takes nor renews the lease until it does", shared.timeout);
         }
         false
+    }
+
+    pub(super) fn write_back(&self) -> WriteBack {
+        self.0.write_back.clone()
     }
 
     pub(super) fn changing(&self) -> Changing {
@@ -202,6 +217,7 @@ impl Disk {
     /// Begins to prove the copy, because it may soon be promoted.
     pub(super) fn prove_ahead(&self) {
         if let Some(syncing) = self.0.syncing.get().filter(|_| !self.0.is_proven()) {
+            self.0.is_sync_urgent.store(true, SeqCst);
             syncing.unpark();
         }
     }
@@ -281,8 +297,24 @@ impl Shared {
 
     /// The first sync may report a failure from long before this process, which concerns only a copy that was left in use.
     fn sync_in_background(&self, is_first: bool) {
+        if !is_first {
+            self.prepare_sync();
+        }
         self.sync(if is_first { Self::distrust } else { Self::fail });
         self.is_settled.send_replace(true);
+    }
+
+    /// Leaves the next sync little to write. With nothing to do, this waits until that sync is due.
+    fn prepare_sync(&self) {
+        let until = uptime() + WRITE_BACK_FOR;
+        let has_time = || !self.is_sync_urgent.load(SeqCst) && uptime() < until;
+        // IMPORTANT: a file reports a failed write only once, so only the file system can report it after this.
+        if self.reports_failures.load(SeqCst) && !self.write_back.is_empty() {
+            self.write_back.pace(&self.volume, has_time);
+        } else if has_time() {
+            thread::park_timeout(WRITE_BACK_FOR);
+        }
+        self.is_sync_urgent.store(false, SeqCst);
     }
 
     fn sync(&self, failed: fn(&Self, &dyn Display)) {
@@ -291,7 +323,7 @@ impl Shared {
         let is_settled = *self.is_settled.borrow();
         let changes = self.changes.load(SeqCst);
         match file_system.sync() {
-            Ok(true) => {}
+            Ok(true) => self.reports_failures.store(true, SeqCst),
             // Only each file knows of its failed writes here, and the kernel may have forgotten those of an earlier process.
             Ok(false) if !is_settled => {
                 self.distrust(&"the file system cannot confirm that earlier writes succeeded")

@@ -15,7 +15,7 @@ use crate::{
     env::{fs, task, time},
     pb::{CopyPosition, StatResponse, report_copy::Report},
     volume::{
-        local::{Examined, LastTurn, LocalVolume, VolumeJournal, damage_in},
+        local::{Examined, LastTurn, LocalVolume, VolumeJournal, WriteBack, damage_in},
         restore::{lacks_space, restore_volume},
     },
 };
@@ -59,6 +59,8 @@ pub(crate) struct VolumeCopy {
     /// From [`LastTurn::take_checksums`], or from before a rewind. Without them, a server would scan
     /// the journal for this host just while another one is being promoted.
     pub(crate) last_checksums: Option<(Offset, Box<format::TableChecksums>)>,
+    /// Learns what is written to the copy, while it follows and after its promotion.
+    pub(crate) write_back: WriteBack,
 }
 
 impl VolumeCopy {
@@ -75,6 +77,7 @@ impl VolumeCopy {
             is_rewritten: false,
             last_turn: None,
             last_checksums: None,
+            write_back: WriteBack::default(),
         }
     }
 
@@ -199,9 +202,11 @@ impl VolumeCopy {
     ) -> Result<Option<Offset>, ClientError> {
         // A cut of a torn record or a new cluster id ends the first attempt, but may have left the copy valid.
         for _ in 0..2 {
+            let write_back = self.write_back.clone();
             let LocalVolume::Follows(replica) = &mut self.examine().await?.volume else {
                 return Ok(None);
             };
+            replica.write_back = write_back;
             match (
                 Box::pin(replica.catch_up(heard)).await,
                 replica.damage.take(),
@@ -298,7 +303,7 @@ impl VolumeCopy {
         }
         let (end, tree) = known.unzip();
         let open = |end| VolumeJournal::open(&client, &options.worker, &options.to, end);
-        let opened = match open(end).await {
+        let mut opened = match open(end).await {
             Err(error) => {
                 self.give_up(format!("its journal is corrupt: {}", damage_in(error)?))?;
                 Box::pin(self.restore(Some(&mut taken), on_progress)).await?;
@@ -307,6 +312,7 @@ impl VolumeCopy {
             }
             Ok(opened) => opened,
         };
+        opened.write_back = self.write_back.clone();
 
         // Tables that were read without the checksums must be read again.
         let tree = tree.filter(|_| checksums.is_some());

@@ -20,5 +20,5 @@ mod restore;
 pub(crate) use copy::{Promoted, VolumeCopy};
 #[cfg(not(sim))]
 pub(crate) use local::{
-    Affiliation, EPOCH_SHIFT, LastTurn, LocalVolume, Prefetched, VolumeJournal,
+    Affiliation, EPOCH_SHIFT, LastTurn, LocalVolume, Prefetched, VolumeJournal, WriteBack,
 };

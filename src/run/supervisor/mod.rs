@@ -290,7 +290,9 @@ impl Supervisor<'_> {
             format!("dos-cluster run on {}", host.whoami),
         );
         options.endpoint = run.addresses.clone();
-        VolumeCopy::new(host.client.clone(), options, host.whoami.clone())
+        let mut copy = VolumeCopy::new(host.client.clone(), options, host.whoami.clone());
+        copy.write_back = self.disk.write_back();
+        copy
     }
 
     /// Keeps the lease until the uptime at which a failed program is started again. A signal ends that with an exit code.

@@ -11,7 +11,7 @@ use std::{
 };
 
 use super::{
-    Affiliation, checksums,
+    Affiliation, WriteBack, checksums,
     repair::UndoLog,
     saved::{Saved, Schedule},
     trim::{Marks, trim},
@@ -58,6 +58,7 @@ pub(crate) struct VolumeJournal {
     /// `None` if the servers do not serve them.
     pub(super) checksums: Mutex<Option<Box<TableChecksums>>>,
     saving: Mutex<Schedule>,
+    pub(in crate::volume) write_back: WriteBack,
 }
 
 impl VolumeJournal {
@@ -103,6 +104,7 @@ impl VolumeJournal {
             tracked: Mutex::default(),
             checksums: Mutex::default(),
             saving: Mutex::default(),
+            write_back: WriteBack::default(),
         })
     }
 
@@ -231,6 +233,7 @@ impl VolumeJournal {
         }
         let written = applied?;
         local.made.note(&record.op);
+        self.write_back.note(&record.op);
         self.checksums
             .lock()
             .iter_mut()

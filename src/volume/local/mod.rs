@@ -8,7 +8,7 @@
 //! repair    fetches what a stale one lacks         ranges    sets of ranges of its files
 //! checksums what its tables must contain           unsent    checks its records before they are sent
 //! saved     keeps that for the next process        trim      frees its journal
-//! lengths   which lengths its files must have
+//! lengths   which lengths its files must have      write_back   spreads its writes to the disk
 //! ```
 
 mod affiliation;
@@ -25,6 +25,7 @@ mod trust;
 mod unsent;
 mod verdict;
 mod verify;
+mod write_back;
 
 use std::path::Path;
 
@@ -48,6 +49,7 @@ pub(crate) use examine::Examined;
 pub(crate) use journal::{EPOCH_SHIFT, VolumeJournal};
 pub(crate) use repair::{LastTurn, Prefetched};
 use replica::Replica;
+pub(crate) use write_back::WriteBack;
 
 /// Exists in a volume that was synced and closed although the cluster may lack its last changes.
 const PARKED_FILE: &str = "parked";

@@ -6,7 +6,7 @@ use std::{
 };
 
 use super::{
-    PARKED_FILE, checksums,
+    PARKED_FILE, WriteBack, checksums,
     nearby::NearbyServer,
     remove,
     saved::{Saved, Schedule},
@@ -70,6 +70,7 @@ pub(crate) struct Replica {
     /// Set once they are fetched.
     pub(in crate::volume) checksums: Option<Box<TableChecksums>>,
     saving: Schedule,
+    pub(in crate::volume) write_back: WriteBack,
     nearby: NearbyServer,
     check_at: Instant,
     verify_not_before: Instant,
@@ -100,6 +101,7 @@ impl Replica {
             tree: None,
             checksums: None,
             saving: Schedule::default(),
+            write_back: WriteBack::default(),
             nearby: NearbyServer::default(),
             check_at: Instant::now(),
             verify_not_before: Instant::now(),
@@ -207,6 +209,7 @@ impl Replica {
             .apply(offset, record)
             .map_err(|e| replay_error(&self.directory, e))?;
         local.made.note(&record.op);
+        self.write_back.note(&record.op);
         self.checksums.iter_mut().for_each(|it| it.note(&record.op));
         self.marks.get_mut().note(Offset(offset));
         Ok(())
