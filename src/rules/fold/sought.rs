@@ -7,6 +7,9 @@ use crate::codec::{
     volume::{NAME_SLOT_BYTES, NameFields, SLOTS_MAX, inode_of, slot_body},
 };
 
+/// A slot begins with its checksum.
+const CHECKSUM_BYTES: usize = 4;
+
 /// It may include too many files, but never too few.
 #[derive(Debug)]
 pub(crate) struct Sought {
@@ -16,6 +19,9 @@ pub(crate) struct Sought {
     is_named: Vec<bool>,
     /// By inode: whether it has had an entry.
     is_directory: Vec<bool>,
+    /// The number of the slot that was written last, and its bytes as far as they are known. A host
+    /// leaves out what a write repeats of the last one.
+    last: (u64, Vec<u8>),
 }
 
 impl Sought {
@@ -25,6 +31,7 @@ impl Sought {
             name: Some(name).filter(|it| !it.is_empty()),
             is_named: Vec::new(),
             is_directory: Vec::new(),
+            last: (0, Vec::new()),
         }
     }
 
@@ -39,22 +46,34 @@ impl Sought {
         let Op::WriteV { offset, data, .. } = op else {
             return;
         };
-        // A slot begins with its checksum, so a write that begins later in it cannot make a new name alone.
-        let before_slot = offset.wrapping_neg() % NAME_SLOT_BYTES as u64;
-        let slots = usize::try_from(before_slot)
-            .ok()
-            .and_then(|at| data.get(at..));
-        for slot in slots.unwrap_or_default().chunks(NAME_SLOT_BYTES) {
-            if self.note_slot(slot).is_none() {
+        let (mut offset, mut rest) = (*offset, &data[..]);
+        while !rest.is_empty() && self.name.is_some() {
+            let slot = offset / NAME_SLOT_BYTES as u64;
+            let at = usize::try_from(offset % NAME_SLOT_BYTES as u64).unwrap_or_default();
+            let (part, later) = rest.split_at(rest.len().min(NAME_SLOT_BYTES - at));
+            if self.note_part(slot, at, part).is_none() {
                 self.name = None;
             }
+            (offset, rest) = (offset.saturating_add(part.len() as u64), later);
         }
     }
 
-    /// Returns `None` if any file may be meant from now on: a directory has the name, or a base has divided the slot between records.
-    fn note_slot(&mut self, slot: &[u8]) -> Option<()> {
+    /// Takes a write within one slot. Returns `None` if any file may be meant from now on: a directory has the name, or a base has
+    /// divided the slot between records.
+    fn note_part(&mut self, slot: u64, at: usize, part: &[u8]) -> Option<()> {
+        let (last, bytes) = &mut self.last;
+        if std::mem::replace(last, slot) != slot {
+            bytes.clear();
+        }
+        if at > bytes.len() {
+            // A write that leaves the whole checksum cannot make a new name alone.
+            return (at >= CHECKSUM_BYTES).then_some(());
+        }
+        bytes.resize(bytes.len().max(at + part.len()), 0);
+        bytes[at..at + part.len()].copy_from_slice(part);
+
         let sought = self.name.as_ref()?;
-        let body = slot_body(slot)?;
+        let body = slot_body(bytes)?;
         if body.is_empty() {
             return Some(());
         }

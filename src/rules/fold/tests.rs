@@ -339,6 +339,14 @@ fn a_name_selects_its_files_or_else_all() {
     assert_eq!(included(&[(0, &named), (512, &below)]), all);
     assert_eq!(included(&[(0, &below), (512, &named)]), all);
     assert_eq!(included(&[(0, &named[..20]), (20, &named[20..])]), all);
+
+    // A host leaves out the first and the last bytes that the slot has already.
+    let mut earlier = (0..).map(|nth| name_slot(1, 2, &format!("{nth}")));
+    let earlier = earlier.find(|it| it[0] == named[0]).unwrap();
+    assert_eq!(included(&[(0, &earlier), (1, &named[1..])]), one);
+    assert_eq!(included(&[(1, &named[1..])]), all);
+    let moved = name_slot(1, 3, "f");
+    assert_eq!(included(&[(0, &moved), (0, &named[..22])]), all);
 }
 
 #[test]
