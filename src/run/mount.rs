@@ -95,13 +95,6 @@ impl Kernel {
         }
     }
 
-    /// Makes it list a directory anew. It holds no cached page of a directory during a request, so this waits for no answer.
-    pub(super) fn forget_entries(&self, directory: usize) {
-        if let Err(error) = self.notifier.inval_inode(INodeNo(directory as u64), 0, 0) {
-            tracing::debug!(%error, "the kernel keeps a directory's entries in its cache");
-        }
-    }
-
     /// Blocks while somebody has locked the directory that has this name. At most, the kernel then looks the name up once more.
     pub(super) fn await_directory(&self, parent: usize, name: &OsStr) {
         let parent = INodeNo(parent as u64);

@@ -2,10 +2,10 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use fuser::{FileAttr, FileType, Generation, INodeNo, Mode, OpenFlags, ReplyEntry};
+use fuser::{FileAttr, FileType, Generation, INodeNo, Mode, OpenFlags, ReplyAttr, ReplyEntry};
 use rustix::fs::{FileType as Kind, OFlags, Timespec};
 
-use super::CACHED_FOR;
+use super::{CACHED_FOR, DIRECTORY_CACHED_FOR};
 use crate::{client::volume::format::Inode, run::volume::Stat};
 
 pub(super) fn number(inode: INodeNo) -> usize {
@@ -31,7 +31,19 @@ pub(super) fn typed(kind: FileType, permissions: Mode) -> u32 {
 
 /// No generation is needed, because a number is reused only after the kernel has forgotten it.
 pub(super) fn entry(reply: ReplyEntry, stat: &Stat) {
-    reply.entry(&CACHED_FOR, &attributes(stat), Generation(0));
+    let generation = Generation(0);
+    reply.entry_with_ttls(cached_for(stat), &CACHED_FOR, &attributes(stat), generation);
+}
+
+pub(super) fn attr(reply: ReplyAttr, stat: &Stat) {
+    reply.attr(cached_for(stat), &attributes(stat));
+}
+
+fn cached_for(stat: &Stat) -> &'static Duration {
+    match stat.inode.is_dir() {
+        true => &DIRECTORY_CACHED_FOR,
+        false => &CACHED_FOR,
+    }
 }
 
 pub(super) fn attributes(stat: &Stat) -> FileAttr {

@@ -1,7 +1,7 @@
 //! Answers the kernel's requests from a [`Volume`].
 //!
-//! The kernel's cache is write-through, so changes arrive in the program's order. Nobody else changes the files, so nothing in that
-//! cache expires. Locks stay in the kernel. It also turns `O_SYNC` into an `fsync`, and the default answer ENOSYS into the usual errno.
+//! The kernel's cache is write-through, so changes arrive in the program's order. Nobody else changes the files, so that cache
+//! stays valid. Locks stay in the kernel. It also turns `O_SYNC` into an `fsync`, and the default answer ENOSYS into the usual errno.
 
 mod convert;
 mod modes;
@@ -44,7 +44,7 @@ use crate::{
     env::sync::Mutex,
     planted::{self, Bug},
 };
-use convert::{attributes, entry, file_type, number, open_flags, timespec};
+use convert::{attr, attributes, entry, file_type, number, open_flags, timespec};
 use modes::NewFile;
 pub(super) use opens::Opens;
 use opens::{PLAIN, SYNCED};
@@ -53,6 +53,9 @@ pub(super) use reads::Reads;
 pub(super) use unanswered::Unanswered;
 
 const CACHED_FOR: Duration = Duration::from_hours(24 * 365);
+/// For the attributes of a directory. The kernel needs them to follow a path, so it soon notices a mount whose `run` has ended. It would
+/// otherwise go on serving cached files, while another host changes them.
+const DIRECTORY_CACHED_FOR: Duration = Duration::from_millis(100);
 /// Below `COMPARED_BYTES`, so every comparison of two journals includes a record's header.
 const WRITE_BYTES_MAX: u32 = 512 << 10;
 
@@ -143,16 +146,6 @@ impl Requests {
         }
     }
 
-    /// The kernel caches the entry `..` of a directory, and does not notice that a move changes it.
-    fn forget_parents(&self, volume: &Volume, moved: impl Iterator<Item = usize>) {
-        if let Some(kernel) = self.live.intake.kernel.get() {
-            let is_directory = |it: &usize| volume.inode(*it).is_ok_and(|it| it.is_dir());
-            moved
-                .filter(is_directory)
-                .for_each(|it| kernel.forget_entries(it));
-        }
-    }
-
     /// Changes the names in `parent`. If that is a commit, it waits and fails like an `fsync`.
     fn change_names<T: Send + 'static>(
         &self,
@@ -237,7 +230,7 @@ impl Filesystem for Requests {
         let found = self
             .live
             .with(|volume| Ok(self.unanswered.shown(volume.stat(number(inode))?)));
-        answer!(reply, found, stat => reply.attr(&CACHED_FOR, &attributes(&stat)));
+        answer!(reply, found, stat => attr(reply, &stat));
     }
 
     fn setattr(
@@ -296,7 +289,7 @@ impl Filesystem for Requests {
             }
             volume.stat(number)
         };
-        change!(self, request, inode, reply, set, stat => reply.attr(&CACHED_FOR, &attributes(&stat)));
+        change!(self, request, inode, reply, set, stat => attr(reply, &stat));
     }
 
     fn readlink(&self, request: &Request, inode: INodeNo, reply: ReplyData) {
@@ -460,9 +453,6 @@ impl Filesystem for Requests {
                 true => volume.exchange(from, to)?,
                 false => volume.rename(from, to, flags.is_empty())?,
             }
-            if from.0 != to.0 {
-                self.forget_parents(volume, [inode].into_iter().chain(replaced));
-            }
             let commit = is_commit.then(|| {
                 replaced.inspect(|it| volume.announce_removal(*it));
                 let undo = Undo::Rename {
@@ -482,7 +472,7 @@ impl Filesystem for Requests {
     fn open(&self, request: &Request, inode: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
         let writes = open_flags(flags).intersects(OFlags::RWMODE);
         self.usage.note_open(request.pid(), writes);
-        if !self.opens.of_files && self.usage.is_used() {
+        if !self.opens.are_needed && self.usage.is_used() {
             return reply.error(Errno::ENOSYS);
         }
         let opened = self
@@ -643,15 +633,9 @@ impl Filesystem for Requests {
         self.fsync(request, inode, handle, only_data, reply);
     }
 
-    /// After ENOSYS the kernel opens directories without asking, and caches their entries.
-    fn opendir(&self, _: &Request, _: INodeNo, _: OpenFlags, reply: ReplyOpen) {
-        match self.opens.of_directories {
-            true => reply.opened(PLAIN, FopenFlags::empty()),
-            false => reply.error(Errno::ENOSYS),
-        }
-    }
-
     /// `.` and `..` have the positions 0 and 1, an entry has its slot plus 2.
+    ///
+    /// IMPORTANT: the kernel must not cache listings. Of two that overlap, the later one could get the entries of the earlier one.
     fn readdir(
         &self,
         _: &Request,

@@ -21,9 +21,7 @@ pub(super) const PLAIN: FileHandle = FileHandle(0);
 pub(in crate::run) struct Opens {
     sync_writes: Vec<Pattern>,
     /// Whether every open and close of a file must arrive here.
-    pub(super) of_files: bool,
-    /// The same for directories.
-    pub(super) of_directories: bool,
+    pub(super) are_needed: bool,
 }
 
 impl Opens {
@@ -31,8 +29,7 @@ impl Opens {
         Self {
             sync_writes: run.sync_writes.clone(),
             // A removed file counts against `--max-size` until it is closed.
-            of_files: run.max_size.is_some() || !run.sync_writes.is_empty(),
-            of_directories: false,
+            are_needed: run.max_size.is_some() || !run.sync_writes.is_empty(),
         }
     }
 
@@ -41,13 +38,12 @@ impl Opens {
         // IMPORTANT: without opens, these kernels do not keep an inode during its read-ahead. If this
         // process then needs memory, it may wait for a read that only it can answer.
         let may_deadlock = fs::is_linux_since(6, 9) && !fs::is_linux_since(6, 19);
-        self.of_files |= may_deadlock || !kernel.contains(InitFlags::FUSE_NO_OPEN_SUPPORT);
-        self.of_directories |= !kernel.contains(InitFlags::FUSE_NO_OPENDIR_SUPPORT);
+        self.are_needed |= may_deadlock || !kernel.contains(InitFlags::FUSE_NO_OPEN_SUPPORT);
     }
 
     /// Opens a file. One whose name is not known any more counts as matching `--sync-writes`.
     pub(super) fn open(&self, volume: &mut Volume, number: usize) -> FileHandle {
-        if self.of_files {
+        if self.are_needed {
             volume.open(number);
         }
 

@@ -109,9 +109,6 @@ impl LiveVolume {
             for inode in undo.inodes() {
                 kernel.forget_attributes(inode);
             }
-            for directory in undo.directories() {
-                kernel.forget_entries(directory);
-            }
         }
     }
 }

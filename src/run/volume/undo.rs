@@ -54,15 +54,6 @@ impl Undo {
             Self::Write { inode, .. } => vec![*inode],
         }
     }
-
-    /// The directories in which a name may have another position afterwards.
-    pub(in crate::run) fn directories(&self) -> Vec<usize> {
-        match self {
-            Self::Link { entry, .. } | Self::Unlink { entry, .. } => vec![entry.0],
-            Self::Rename { from, to, .. } => vec![from.0, to.0],
-            Self::Write { .. } => Vec::new(),
-        }
-    }
 }
 
 impl<J: Journal> Volume<J> {

@@ -65,11 +65,19 @@ async fn every_kind_of_file_survives_a_move_an_export_a_restore_and_an_import() 
 }
 
 #[tokio::test]
-async fn cached_files_take_no_requests_and_the_caches_follow_changes() {
+async fn cached_files_take_no_requests_and_are_never_stale() {
     let Some((cluster, a, _)) = two_hosts().await else {
         return;
     };
     a.sh("$RUN -- env -C /srv/shop python3 $PROGRAMS/caches.py")
+        .await;
+
+    phase("a reader that has kept the mount of a killed `run`");
+    let run = a.hold("", "echo old > f", "").await;
+    a.sh("mkdir /srv/kept; mount --bind /srv/shop /srv/kept; cat /srv/kept/f /srv/kept/f")
+        .await;
+    run.signal(Signal::KILL);
+    a.sh("timeout 30 sh -c 'while cat /srv/kept/f; do sleep 0.05; done'; umount -l /srv/kept")
         .await;
     cluster.finish().await;
 }
