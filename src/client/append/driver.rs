@@ -341,9 +341,8 @@ impl Driver {
     async fn exchange(&mut self, stream: &mut Stream, mut session: Session) -> End {
         let [mut heard, mut seen_at_work] = [session.begin_wait(); 2];
         self.client.keep_up();
-        let mut keep_up = pin!(time::sleep(KEEP_UP_EVERY));
+        let (mut keep_up, mut pause) = (pin!(time::sleep(KEEP_UP_EVERY)), None);
         let stall = (STALL * 2u32.saturating_pow(stream.stalls.min(6))).min(STALL_MAX);
-        let mut pause = None;
         loop {
             if let Some(end) = self.reason_to_leave(stream, &session) {
                 return end;
@@ -393,9 +392,7 @@ impl Driver {
                             stream.progressed = Instant::now();
                             heard = stream.progressed;
                         }
-                        stream.window.push(data);
-                        // Everything queued by now is sent together.
-                        std::iter::from_fn(|| self.queue.try_recv().ok()).for_each(|more| stream.window.push(more));
+                        self.take_queued(data, &mut stream.window);
                     }
                     None => stream.closing = true,
                 },
@@ -412,6 +409,14 @@ impl Driver {
                     seen_at_work = Instant::now();
                 }
             }
+        }
+    }
+
+    /// Everything that is queued by now is sent together with the `first` piece.
+    fn take_queued(&mut self, first: Bytes, window: &mut Window) {
+        window.push(first);
+        while let Ok(more) = self.queue.try_recv() {
+            window.push(more);
         }
     }
 
