@@ -32,6 +32,12 @@ class Interface(WithServers):
         self.addCleanup(b.close)
         return a, b
 
+    def test_a_journal_that_is_not_closed_keeps_its_appends(self) -> None:
+        name = f"{self.name}/w/log"
+        for _ in range(5):
+            self.cluster.open_journal(name).append(b"line\n")
+        self.assertEqual(self.cluster.read(name), b"line\n" * 5)
+
     def test_a_consumer_never_joins_two_runs(self) -> None:
         (a, b), outside, out = (
             self.pair(),

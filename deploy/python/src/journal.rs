@@ -1,8 +1,11 @@
 //! A raw journal that is open for appending.
 
-use std::sync::{
-    Arc, Weak,
-    atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
+use std::{
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
+    },
+    time::Duration,
 };
 
 use dos_cluster::{
@@ -17,8 +20,11 @@ use crate::{
     call::{Call, change, nothing, query, refuse_in_handler},
     errors::{bad_value, exception},
     gate::Gate,
-    runtime::Handle,
+    runtime::{Handle, runtime},
 };
+
+/// How long the garbage collector may wait for a journal that was not closed.
+const COLLECTED_WITHIN: Duration = Duration::from_secs(3);
 
 pub(crate) struct Stream {
     appends: Mutex<AppendStream>,
@@ -88,6 +94,24 @@ impl Stream {
 /// The writer of a raw journal. It sends its bytes again after the loss of a server.
 #[pyclass(frozen, module = "dos_cluster")]
 pub(crate) struct Journal(pub(crate) Handle<Stream>);
+
+/// Like a file, a journal that was not closed keeps its last appends. That of a worker is kept open by the worker.
+impl Drop for Journal {
+    fn drop(&mut self) {
+        let (Ok(runtime), Ok(stream)) = (runtime(), self.stream()) else {
+            return;
+        };
+        if stream.worker.is_some() {
+            return;
+        }
+        let synced =
+            async { tokio::time::timeout(COLLECTED_WITHIN, stream.sync(stream.end())).await };
+        if !matches!(runtime.block_on(synced), Ok(Ok(_))) {
+            let journal = stream.watch.journal();
+            tracing::warn!("journal {journal} was not closed, and its last appends may be lost");
+        }
+    }
+}
 
 impl Journal {
     fn stream(&self) -> PyResult<Arc<Stream>> {
