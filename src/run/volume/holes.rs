@@ -35,7 +35,7 @@ impl Cached {
 impl<J: Journal> Volume<J> {
     /// The first offset from `at` on that is in data.
     pub(in crate::run) fn seek_data(&mut self, number: usize, at: u64) -> io::Result<u64> {
-        let (length, file) = (self.length(number)?, self.content(number)?);
+        let (length, file) = (self.stat(number)?.bytes, self.content(number)?);
         let stored = match seek(file, SeekFrom::Data(at)) {
             Err(Errno::NXIO) => length,
             found => found?,
@@ -48,7 +48,7 @@ impl<J: Journal> Volume<J> {
 
     /// The first offset from `at` on that is in a hole. The end of the file counts as one.
     pub(in crate::run) fn seek_hole(&mut self, number: usize, mut at: u64) -> io::Result<u64> {
-        let (length, file) = (self.length(number)?, self.content(number)?);
+        let (length, file) = (self.stat(number)?.bytes, self.content(number)?);
         loop {
             let hole = seek(&file, SeekFrom::Hole(at))?;
             match self.cached.0.get(&(number, hole)) {
