@@ -645,11 +645,14 @@ impl FileSystem {
 
 /// Whether the kernel has at least this version; false if that is not known.
 pub(crate) fn is_linux_since(major: u32, minor: u32) -> bool {
-    let system = rustix::system::uname();
-    let release = system.release().to_string_lossy();
-    let mut numbers = release.split(|c: char| !c.is_ascii_digit());
-    let mut number = || numbers.next()?.parse::<u32>().ok();
-    number().zip(number()) >= Some((major, minor))
+    static RUNNING: std::sync::LazyLock<Option<(u32, u32)>> = std::sync::LazyLock::new(|| {
+        let system = rustix::system::uname();
+        let release = system.release().to_string_lossy();
+        let mut numbers = release.split(|c: char| !c.is_ascii_digit());
+        let mut number = || numbers.next()?.parse().ok();
+        number().zip(number())
+    });
+    *RUNNING >= Some((major, minor))
 }
 
 /// Free space for an ordinary user, in bytes, on the file system that holds `path`. Unlimited on a simulated disk, and where the file

@@ -11,7 +11,12 @@ use std::{
 
 use crate::{
     codec::ops::Op,
-    env::{fs, sync::Mutex, sys, time::uptime},
+    env::{
+        fs,
+        sync::Mutex,
+        sys,
+        time::{rest_after, uptime},
+    },
 };
 
 /// A commit may have to wait for one step. Writes within a file's first step are left to the sync,
@@ -52,7 +57,7 @@ impl WriteBack {
 
     /// Writes what was noted for the copy in `directory`, as long as it `goes_on`. Forgets the rest. Blocks.
     pub(crate) fn pace(&self, directory: &Path, goes_on: impl Fn() -> bool) {
-        let (files, mut rest) = (std::mem::take(&mut *self.0.lock()), Duration::ZERO);
+        let (files, mut worked) = (std::mem::take(&mut *self.0.lock()), Duration::ZERO);
         for (path, range) in files {
             let Ok(file) = fs::open(&directory.join(OsStr::from_bytes(&path))) else {
                 continue;
@@ -62,9 +67,11 @@ impl WriteBack {
                 if !goes_on() || sys::write_back(&file, step * STEP_BYTES, STEP_BYTES).is_err() {
                     return;
                 }
-                rest += uptime().saturating_sub(began) * RESTS;
+                worked += uptime().saturating_sub(began);
+                let rest = rest_after(worked, RESTS, REST_MAX);
                 if rest >= REST_MIN {
-                    thread::park_timeout(std::mem::take(&mut rest).min(REST_MAX));
+                    thread::park_timeout(rest);
+                    worked = Duration::ZERO;
                 }
             }
         }
@@ -91,7 +98,9 @@ mod tests {
 
         let taken = Cell::new(0);
         write_back.pace(directory.path(), || {
-            taken.get() < steps_max && taken.replace(taken.get() + 1) < steps_max
+            let goes_on = taken.get() < steps_max;
+            taken.set(taken.get() + u64::from(goes_on));
+            goes_on
         });
         assert!(write_back.is_empty());
         taken.get()
