@@ -21,6 +21,7 @@ mod events;
 mod export;
 
 mod gateway;
+mod going_back;
 mod help;
 mod init;
 mod job;

@@ -7,7 +7,7 @@ use clap::{
     error::{ContextKind, ContextValue, ErrorKind},
 };
 
-use super::help;
+use super::{going_back, help};
 use crate::{
     console::{
         Context, Exit, Failure, Output,
@@ -17,7 +17,6 @@ use crate::{
     quote::quoted,
 };
 
-const ROLLBACK: &str = "to undo a deploy: dos-cluster deploy --ssh HOST,HOST JOB/WORKER --rollback";
 /// Among how many of the first words a forgotten `--` is looked for. Each costs a parse.
 const SEPARATOR_WITHIN: usize = 128;
 
@@ -66,8 +65,8 @@ pub(super) fn report(words: &[OsString], error: clap::Error) -> Exit {
         log::set_format(LogFormat::Json);
     }
     let for_programs = exit == Exit::Usage && wants_json(words);
-    let known = match guesses_rollback(words, &error) {
-        true => Some(failure(&error).try_next(ROLLBACK)),
+    let known = match going_back::is_guessed(words, &error) {
+        true => Some(going_back::for_anybody(failure(&error))),
         false => missing_separator(words, &error),
     };
     let is_known = known.is_some();
@@ -89,21 +88,6 @@ pub(super) fn report(words: &[OsString], error: clap::Error) -> Exit {
         return failure.exit;
     }
     exit
-}
-
-/// Whether a wrong command line looks for a way to undo a deploy, as `worker rollback` does.
-fn guesses_rollback(words: &[OsString], error: &clap::Error) -> bool {
-    let is_guess = |word: &str| ["rollback", "roll-back", "revert", "undo"].contains(&word);
-    match error.get(ContextKind::InvalidSubcommand) {
-        Some(ContextValue::String(word)) if error.kind() == ErrorKind::InvalidSubcommand => {
-            is_guess(word)
-        }
-        _ => {
-            let follows =
-                |it: &[OsString]| it[0] == "deploy" && it[1].to_str().is_some_and(is_guess);
-            error.use_stderr() && words.windows(2).any(follows)
-        }
-    }
 }
 
 /// The failure for a command line that would be right with a `--` before its program.
@@ -252,21 +236,6 @@ mod tests {
             "x -o json -o table",
         ] {
             assert!(!wants_json(&words(line)), "{line}");
-        }
-    }
-
-    #[test]
-    fn a_guess_at_a_rollback_is_recognised() {
-        for (line, expected) in [
-            ("x worker rollback shop/web", true),
-            ("x rollback shop/web", true),
-            ("x worker undo", true),
-            ("x deploy rollback shop/web", true),
-            ("x job rollback", false),
-            ("x worker nonsense", false),
-        ] {
-            let error = help::parse(words(line)).unwrap_err();
-            assert_eq!(guesses_rollback(&words(line), &error), expected, "{line}");
         }
     }
 

@@ -77,22 +77,24 @@ struct Attempt<'a> {
     id: u64,
 }
 
+/// The workers of `run` in a job, without the removed ones.
+pub(super) async fn programs_of(client: &Client, job: &JobName) -> Result<Vec<WorkerRef>, Failure> {
+    let listed = client.list_workers(Some(job), Floor::Linearizable).await?;
+    let workers = listed.workers.into_iter();
+    Ok(workers
+        .filter(|it| it.lease.is_some() && it.retired_at_unix_ms.is_none())
+        .flat_map(|it| worker_from_pb(it.worker))
+        .collect())
+}
+
 impl Rewind {
     pub(super) async fn run(self, context: &Context) -> Result<Exit, Failure> {
         let client = context.client()?;
-        let mut listed = client
-            .list_workers(Some(&self.job), Floor::Linearizable)
-            .await?
-            .workers;
-        listed.retain(|it| it.lease.is_some() && it.retired_at_unix_ms.is_none());
-        if listed.is_empty() {
+        let workers = programs_of(&client, &self.job).await?;
+        if workers.is_empty() {
             return self.roll_back(context, &client).await;
         }
 
-        let workers = listed
-            .into_iter()
-            .flat_map(|it| worker_from_pb(it.worker))
-            .collect();
         let attempt = Attempt {
             flags: &self,
             context,

@@ -3,9 +3,10 @@
 use clap::Args;
 use serde::Serialize;
 
+use super::rewind::programs_of;
 use crate::{
     cli::{
-        consent,
+        consent, going_back,
         when::{self, At},
     },
     client::{Client, ClientError, RollbackOptions},
@@ -74,6 +75,20 @@ struct RolledBack {
 
 impl Rollback {
     pub(super) async fn run(self, context: &Context) -> Result<Exit, Failure> {
+        let job = self.job.clone();
+        match self.attempt(context).await {
+            Err(failure) if matches!(failure.exit, Exit::Refused | Exit::Usage) => {
+                let programs = async { programs_of(&context.client()?, &job).await };
+                match programs.await.is_ok_and(|it| !it.is_empty()) {
+                    true => Err(going_back::for_programs(failure)),
+                    false => Err(failure),
+                }
+            }
+            other => other,
+        }
+    }
+
+    async fn attempt(self, context: &Context) -> Result<Exit, Failure> {
         let options = RollbackOptions {
             allow_empty: self.allow_empty,
             failed_rollback_epoch: self.failed_epoch,

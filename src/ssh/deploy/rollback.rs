@@ -105,7 +105,12 @@ impl Rollback {
         let lease = stat.and_then(|it| it.lease).unwrap_or_default();
         let history = History::read(&hosts, &service, &lease).await?;
         let plan = history.record.plan_rollback(to, lease.serving_digest());
-        let plan = plan.map_err(|why| refusal(&worker, why).try_next(SEE_HISTORY))?;
+        let plan = plan.map_err(|why| {
+            refusal(&worker, why).try_next(SEE_HISTORY).try_next(
+                "dos-cluster worker rewind JOB/WORKER --at TIME, to return only the files to an \
+                 earlier time",
+            )
+        })?;
 
         let target = plan.target();
         let current = lease.deploys.as_ref().and_then(|it| it.current);

@@ -16,8 +16,9 @@ pub(crate) const SKEW_MS_MAX: u64 = 5_000;
 /// How a position begins in `--at`.
 pub(crate) const POSITION: &str = "pos:";
 pub(super) const NO_HISTORY: &str = "the worker has no point-in-time history. Only workers of \
-     `dos-cluster run` have one, which begins with their first write after all servers were \
-     upgraded; other workers are restored to a checkpoint (`dos-cluster checkpoint list`)";
+     `dos-cluster run` have one, which begins with their first write. Other workers go back to a \
+     checkpoint: `dos-cluster checkpoint list` shows those, `dos-cluster restore --copy --at ID` \
+     gives the files of one, and `dos-cluster job rollback` returns the whole job to one";
 
 /// An earlier state, as it is asked for.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -119,9 +119,15 @@ async fn a_time_is_in_reach_or_refused_with_the_reason_and_a_backup_has_it_too()
     b.fails(
         &format!("{other} out --at '1s ago'"),
         4,
-        &["no point-in-time history"],
+        &["no point-in-time history", "dos-cluster job rollback"],
     )
     .await;
+
+    phase("the command for workers with checkpoints names those for programs");
+    let ways = ["JOB/WORKER --rollback", "worker rewind", "job rewind"];
+    b.fails("$BIN job rollback shop", 4, &ways).await;
+    b.fails("$BIN job rollback shop --at '1s ago'", 2, &ways)
+        .await;
 
     phase("a rewind without a host is found by the next one");
     b.sh(&format!("$BIN worker rewind shop/db --at {before} --yes"))
