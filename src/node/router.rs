@@ -297,6 +297,12 @@ fn settle_status<T>(status: &Status) -> Attempt<T> {
         Some(detail) if ErrorCode::of(&detail) == Some(ErrorCode::Refused) => {
             Attempt::Done(Err(NodeError::Refused(status.message().to_owned())))
         }
+        // Its message is a whole sentence about the loss, which must not be said twice.
+        Some(detail) if ErrorCode::of(&detail) == Some(ErrorCode::LeaderLost) => {
+            Attempt::Done(Err(NodeError::LeaderLost {
+                why: "it has stopped leading".to_owned(),
+            }))
+        }
         _ => Attempt::Done(Err(NodeError::LeaderLost {
             why: net::reason(status),
         })),
