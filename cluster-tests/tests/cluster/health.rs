@@ -70,12 +70,24 @@ async fn a_cluster_of_one_stays_healthy_while_it_idles() {
 #[tokio::test(flavor = "multi_thread")]
 async fn through_one_follower_the_status_is_that_of_the_whole_cluster() {
     let mut cluster = TestCluster::start(3).await;
-    for node in &mut cluster.nodes {
+    let advertised = [(); 3].map(|()| free_address());
+    for (node, address) in cluster.nodes.iter_mut().zip(&advertised) {
         node.terminate().await;
-        node.add_flags(&["--advertise", &free_address()]);
+        node.add_flags(&["--advertise", address]);
     }
     cluster.start_all();
     cluster.ready().await;
+    // A node is ready before it has announced its new address.
+    eventually("all know the new addresses", SETTLE_WITHIN, async || {
+        for place in 0..3 {
+            let status = cluster.status(place).await?;
+            let members = status.members.iter().flat_map(|it| &it.member);
+            let known: Vec<_> = members.map(|it| it.client_address.clone()).collect();
+            check(known == advertised, || format!("{known:?}"))?;
+        }
+        Ok(())
+    })
+    .await;
     let follower = cluster.follower().await;
     let published = cluster.nodes[follower].address().to_owned();
     let append = ["journal", "append", "job/w/log"];
