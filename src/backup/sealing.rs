@@ -1,4 +1,4 @@
-//! Keys, and objects that are compressed, bound to their names and, with a key, encrypted. `docs/archive_format.md` has the format.
+//! Keys, and objects that are compressed, bound to their names and, with a key, encrypted. `src/README.md` has the format.
 
 use std::{
     io::{Read, Write},

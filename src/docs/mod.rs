@@ -48,9 +48,6 @@ pub mod monitoring {}
 #[doc = include_str!("backups.md")]
 pub mod backups {}
 
-#[doc = include_str!("archive_format.md")]
-pub mod archive_format {}
-
 #[doc = include_str!("upgrading.md")]
 pub mod upgrading {}
 

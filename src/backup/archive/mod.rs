@@ -1,4 +1,4 @@
-//! The continuous archive. `docs/archive_format.md` has its layout.
+//! The continuous archive. `src/README.md` has its layout.
 //!
 //! ```text
 //! format    names and headers                     chain     the objects of one journal

@@ -28,12 +28,8 @@ fn the_python_of_the_pages_is_the_worker_that_is_run() {
     let blocks = Page::all().into_iter().flat_map(|page| page.blocks());
     let python = blocks.filter(|block| block.language == "python");
     let python: BTreeSet<_> = python.map(|block| block.code).collect();
-    let run = [
-        include_str!("../../../../deploy/python/examples/consumer.py"),
-        include_str!("../../../../deploy/python/examples/orders.py"),
-        include_str!("../../../../deploy/python/examples/wordcount.py"),
-    ];
-    assert_eq!(python, run.map(String::from).into());
+    let run = include_str!("../../../../deploy/python/examples/orders.py");
+    assert_eq!(python, [run.to_owned()].into());
 }
 
 #[test]

@@ -37,7 +37,7 @@ async fn the_tutorial_works_as_pasted() {
         &script,
     ]);
     shell
-        .current_dir(root())
+        .current_dir(root().join("deploy"))
         .env_clear()
         .env("PATH", path)
         .env("TMPDIR", dir.path());
