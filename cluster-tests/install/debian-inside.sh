@@ -57,7 +57,8 @@ done
 
 step 'it forms a cluster with two others, and leads it'
 for port in 743 744; do
-	dos-cluster serve --data-dir "/root/$port" --listen "127.0.0.1:${port}0" --peer-listen "127.0.0.1:${port}1" \
+	# Without TLS, a server admits the service's user only as a member of its group.
+	setpriv --regid dos-cluster --clear-groups dos-cluster serve --data-dir "/root/$port" --listen "127.0.0.1:${port}0" --peer-listen "127.0.0.1:${port}1" \
 		--http-listen "127.0.0.1:${port}2" --legacy-listen off 2>"/root/$port.log" &
 done
 export DOS_CLUSTER_ENDPOINTS=127.0.0.1:7420,127.0.0.1:7430,127.0.0.1:7440
@@ -167,6 +168,7 @@ fi
 
 [ -d /servers ] || { echo 'skipped: the backup timer: needs micromamba: there is no S3 server' && exit; }
 step 'the timer for backups is installed as its service says, and that backs up a secured node'
+check 'an upload makes the bucket' until_true dos-cluster backup create s3://backups/first --no-encryption
 sed -n 's/^#   //p' deploy/dos-cluster-backup.service >/tmp/by-hand
 check 'the lines do' sh -ex /tmp/by-hand
 check 'the timer waits' systemctl is-active dos-cluster-backup.timer

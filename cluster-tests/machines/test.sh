@@ -68,10 +68,14 @@ for story in "$@"; do
 		command -v micromamba >/dev/null || { echo "skipped: $story: needs micromamba: it installs Caddy and Compose" >&2 && continue; }
 		derive_for_recipes
 		image=$clean-recipes
+	elif [ "$story" = no_compiler ]; then
+		image=$clean-newcomer
+		derive "$clean-hosts" "$image" 'apt-get install --yes --no-install-recommends python3-venv sqlite3'
 	fi
 	mkdir "$work/story" && cd "$work/story"
 	env -i PATH="$work:$PATH:/usr/sbin" HOME="$PWD" PYTHONPATH="$here/../python" DOS_TEST_IMAGE="$image" DOS_TEST_CGROUPS="${cgroups[*]}" \
 		DOS_TEST_RELEASED="${DOS_TEST_RELEASED:-}" DOS_TEST_PACKAGE="${DOS_TEST_PACKAGE:-}" DOS_TEST_SERVERS="${DOS_TEST_SERVERS:-}" \
+		DOS_TEST_DIST="${DOS_TEST_DIST:-}" \
 		timeout --verbose --foreground --signal=KILL 15m unshare --net --pid --kill-child --mount-proc python3 -B "$here/story.py" "$story" ||
 		failed="$failed $story"
 	cd "$here" && clean_up

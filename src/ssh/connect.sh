@@ -22,5 +22,5 @@ for directory in /var/tmp /usr/local/bin /run; do
 done
 printf '\ndos-cluster: upload\n'
 head -c "$2" >$copy && has_sum $copy "$1" || fail "this program cannot be copied to $directory"
-$copy --version >/dev/null || fail "this program does not run there ($(uname -sm)); build it on the oldest of your systems, or there"
+$copy --version >/dev/null || fail "this program does not run there ($(uname -sm)); use the program from the release's archive (make dist), which needs only amd64 and glibc 2.28, or build it there"
 exec $copy ssh-helper
