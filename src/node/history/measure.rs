@@ -363,12 +363,21 @@ impl Followed {
         });
         if let Err(error) = keeper.propose(begin).await {
             tracing::debug!(journal = %journal.id, %error, "a compaction is postponed");
-            self.not_before = Instant::now();
-        } else {
-            self.begun_at = Some(journal.tail);
+        }
+        // The command also succeeds, and does nothing, if a whole state was begun during this turn.
+        match is_folding(keeper, journal.id) {
+            true => self.begun_at = Some(journal.tail),
+            false => self.not_before = Instant::now(),
         }
         Ok(())
     }
+}
+
+/// Whether a new base is being made that will replace the journal's present one.
+fn is_folding(keeper: &Keeper, journal: JournalId) -> bool {
+    let state = keeper.view().read();
+    let history = state.history(journal);
+    history.is_some_and(|it| it.pending.is_some() && it.timeline.making.is_none())
 }
 
 /// Counts the files at the present end of a walk.
