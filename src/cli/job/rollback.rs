@@ -75,37 +75,36 @@ struct RolledBack {
 
 impl Rollback {
     pub(super) async fn run(self, context: &Context) -> Result<Exit, Failure> {
-        let job = self.job.clone();
-        match self.attempt(context).await {
-            Err(failure) if matches!(failure.exit, Exit::Refused | Exit::Usage) => {
-                let programs = async { programs_of(&context.client()?, &job).await };
-                match programs.await.is_ok_and(|it| !it.is_empty()) {
-                    true => Err(going_back::for_programs(failure)),
-                    false => Err(failure),
-                }
-            }
-            other => other,
-        }
-    }
-
-    async fn attempt(self, context: &Context) -> Result<Exit, Failure> {
         let options = RollbackOptions {
             allow_empty: self.allow_empty,
             failed_rollback_epoch: self.failed_epoch,
             worker: self.worker,
             dry_run: self.dry_run,
             consent: consent::for_rollback(self.yes),
-            ..options_for(self.at)?
+            ..options_for(self.at).map_err(going_back::for_programs)?
         };
-        let client = context.client()?;
-        if options.checkpoint.is_none() && options.savepoint.is_none() {
-            let checked = client.refuse_held_line(&self.job).await;
-            if let Err(error) = checked {
+        let (client, job) = (context.client()?, &self.job);
+        let attempt = async {
+            if options.checkpoint.is_none()
+                && options.savepoint.is_none()
+                && let Err(error) = client.refuse_held_line(job).await
+            {
                 return Err(explain(&client, error).await);
             }
+            roll_back(context, &client, job, options).await
+        };
+        let has_programs = async || {
+            programs_of(&client, job)
+                .await
+                .is_ok_and(|it| !it.is_empty())
+        };
+        match attempt.await {
+            Ok(done) => show(context, job, done).await,
+            Err(failure) if failure.exit == Exit::Refused && has_programs().await => {
+                Err(going_back::for_programs(failure))
+            }
+            Err(failure) => Err(failure),
         }
-        let done = roll_back(context, &client, &self.job, options).await?;
-        show(context, &self.job, done).await
     }
 }
 

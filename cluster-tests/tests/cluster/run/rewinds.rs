@@ -126,8 +126,9 @@ async fn a_time_is_in_reach_or_refused_with_the_reason_and_a_backup_has_it_too()
     phase("the command for workers with checkpoints names those for programs");
     let ways = ["JOB/WORKER --rollback", "worker rewind", "job rewind"];
     b.fails("$BIN job rollback shop", 4, &ways).await;
-    b.fails("$BIN job rollback shop --at '1s ago'", 2, &ways)
-        .await;
+    // A wrong command line is answered without the cluster.
+    let wrong = "$BIN job rollback shop --at '1s ago' --endpoints 127.0.0.1:1";
+    b.fails(wrong, 2, &ways).await;
 
     phase("a rewind without a host is found by the next one");
     b.sh(&format!("$BIN worker rewind shop/db --at {before} --yes"))
