@@ -365,7 +365,7 @@ impl Followed {
             tracing::debug!(journal = %journal.id, %error, "a compaction is postponed");
         }
         // The command also succeeds, and does nothing, if a whole state was begun during this turn.
-        match is_folding(keeper, journal.id) {
+        match is_compacting(keeper, journal.id) {
             true => self.begun_at = Some(journal.tail),
             false => self.not_before = Instant::now(),
         }
@@ -374,7 +374,7 @@ impl Followed {
 }
 
 /// Whether a new base is being made that will replace the journal's present one.
-fn is_folding(keeper: &Keeper, journal: JournalId) -> bool {
+fn is_compacting(keeper: &Keeper, journal: JournalId) -> bool {
     let state = keeper.view().read();
     let history = state.history(journal);
     history.is_some_and(|it| it.pending.is_some() && it.timeline.making.is_none())
