@@ -92,6 +92,13 @@ async fn a_worker_of_wallaroo_waits_at_the_default_limit_until_that_is_lifted() 
     stream.send(&vec![7; 64 << 10]).await;
     stream.synced(WITHIN).await;
     serves(&cluster, "/", AT_LIMIT).await;
+    // The page can be ahead of the server's last weighing of the job. An empty append tells when
+    // the server has caught up, and does not change the job's size.
+    eventually("the server stops the job", WITHIN, async || {
+        let output = append(&cluster.endpoints(), "wallaroo/w/empty", 0).await;
+        check(output.code == 4, || format!("{output:?}"))
+    })
+    .await;
 
     stream.send(b"more").await;
     let synced = tokio::time::timeout(Duration::from_secs(1), stream.synced(WITHIN));
