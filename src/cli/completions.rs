@@ -18,12 +18,19 @@ pub(super) struct Completions {
 
 impl Completions {
     pub(super) fn run(self, context: &Context, command: clap::Command) -> Result<Exit, Failure> {
-        let mut script = Vec::new();
-        let mut command = visible(&command);
-        clap_complete::generate(self.shell, &mut command, "dos-cluster", &mut script);
-        context.output.raw(&script)?;
+        context
+            .output
+            .raw(script(self.shell, &command).as_bytes())?;
         Ok(Exit::Done)
     }
+}
+
+fn script(shell: Shell, command: &clap::Command) -> String {
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut visible(command), "dos-cluster", &mut script);
+    // For bash, clap_complete 4.6 takes the hyphen of the program's name for the beginning of a
+    // subcommand in some places only. Nothing after a subcommand would then be completed.
+    String::from_utf8_lossy(&script).replace("dos__subcmd__cluster", "dos__cluster")
 }
 
 /// The command without what the help does not show either. Its words are leaked: clap wants them for ever, which is until
@@ -52,15 +59,25 @@ fn visible(command: &clap::Command) -> clap::Command {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::Cli;
     use clap::CommandFactory;
+
+    #[test]
+    fn bash_completes_after_a_subcommand() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, script(Shell::Bash, &Cli::command())).unwrap();
+        let complete = r#"source "$0"; COMP_WORDS=(dos-cluster job rollback --allow) COMP_CWORD=3
+            _dos__cluster dos-cluster --allow rollback; echo "${COMPREPLY[*]}""#;
+        let mut bash = std::process::Command::new("bash");
+        let output = bash.args(["-c", complete]).arg(file.path()).output();
+        let output = output.unwrap();
+        assert_eq!(output.stdout, b"--allow-empty\n", "{output:?}");
+    }
 
     #[test]
     fn hidden_commands_are_not_completed_and_the_others_are() {
         for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
-            let mut script = Vec::new();
-            let mut command = visible(&super::super::Cli::command());
-            clap_complete::generate(shell, &mut command, "dos-cluster", &mut script);
-            let script = String::from_utf8(script).unwrap();
+            let script = script(shell, &Cli::command());
             for there in ["checkpoint", "takeover", "endpoints"] {
                 assert!(script.contains(there), "{shell}: {there}");
             }
