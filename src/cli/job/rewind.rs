@@ -77,20 +77,22 @@ struct Attempt<'a> {
     id: u64,
 }
 
-/// The workers of `run` in a job, without the removed ones.
-pub(super) async fn programs_of(client: &Client, job: &JobName) -> Result<Vec<WorkerRef>, Failure> {
-    let listed = client.list_workers(Some(job), Floor::Linearizable).await?;
-    let workers = listed.workers.into_iter();
-    Ok(workers
-        .filter(|it| it.lease.is_some() && it.retired_at_unix_ms.is_none())
-        .flat_map(|it| worker_from_pb(it.worker))
-        .collect())
-}
-
 impl Rewind {
     pub(super) async fn run(self, context: &Context) -> Result<Exit, Failure> {
-        let client = context.client()?;
-        let workers = programs_of(&client, &self.job).await?;
+        let (client, job) = (context.client()?, &self.job);
+        let all = client.list_workers(Some(job), Floor::Linearizable).await?;
+        let (programs, others): (Vec<_>, Vec<_>) =
+            all.workers.into_iter().partition(|it| it.lease.is_some());
+        let has_only_programs = others.is_empty() && !programs.is_empty();
+        let workers: Vec<_> = programs
+            .into_iter()
+            .filter(|it| it.retired_at_unix_ms.is_none())
+            .flat_map(|it| worker_from_pb(it.worker))
+            .collect();
+        if workers.is_empty() && has_only_programs {
+            let message = format!("cannot rewind job {job}: all its workers are removed");
+            return Err(Failure::refused(message).try_next(BRING_BACK));
+        }
         if workers.is_empty() {
             return self.roll_back(context, &client).await;
         }
@@ -220,6 +222,9 @@ impl Attempt<'_> {
             At::Point(_) | At::Time(When::Position(_)) => {
                 return Err(Failure::usage(
                     "for a job with workers of `run`, --at must be a savepoint or a time",
+                )
+                .try_next(
+                    "for its workers with checkpoints: dos-cluster job rollback JOB --at ID",
                 ));
             }
             At::Time(when) | At::Either(_, when) => when,

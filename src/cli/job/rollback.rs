@@ -3,13 +3,12 @@
 use clap::Args;
 use serde::Serialize;
 
-use super::rewind::programs_of;
 use crate::{
     cli::{
         consent, going_back,
         when::{self, At},
     },
-    client::{Client, ClientError, RollbackOptions},
+    client::{Client, ClientError, Floor, RollbackOptions},
     codec::wire::checkpoint_id_from_pb,
     console::{
         Context, Exit, Failure, arguments::checkpoint_name, counted, exit::or_what_is_there,
@@ -84,8 +83,9 @@ impl Rollback {
             ..options_for(self.at).map_err(going_back::for_programs)?
         };
         let (client, job) = (context.client()?, &self.job);
+        let names_checkpoint = options.checkpoint.is_some();
         let attempt = async {
-            if options.checkpoint.is_none()
+            if !names_checkpoint
                 && options.savepoint.is_none()
                 && let Err(error) = client.refuse_held_line(job).await
             {
@@ -93,19 +93,21 @@ impl Rollback {
             }
             roll_back(context, &client, job, options).await
         };
-        let has_programs = async || {
-            programs_of(&client, job)
-                .await
-                .is_ok_and(|it| !it.is_empty())
-        };
+        let is_about_programs = async || !names_checkpoint && has_programs(&client, job).await;
         match attempt.await {
             Ok(done) => show(context, job, done).await,
-            Err(failure) if failure.exit == Exit::Refused && has_programs().await => {
+            Err(failure) if failure.exit == Exit::Refused && is_about_programs().await => {
                 Err(going_back::for_programs(failure))
             }
             Err(failure) => Err(failure),
         }
     }
+}
+
+/// Whether the job has workers of `run`, removed or not.
+async fn has_programs(client: &Client, job: &JobName) -> bool {
+    let listed = client.list_workers(Some(job), Floor::Linearizable).await;
+    listed.is_ok_and(|it| it.workers.iter().any(|it| it.lease.is_some()))
 }
 
 pub(super) fn options_for(at: At) -> Result<RollbackOptions, Failure> {

@@ -142,6 +142,19 @@ async fn a_time_is_in_reach_or_refused_with_the_reason_and_a_backup_has_it_too()
     }
     let (_, page) = cluster.nodes[0].get("/").await.unwrap();
     assert!(page.contains("Retention"), "{page}");
+
+    phase("a removed job of programs is not taken for one with checkpoints");
+    let run = "$BIN run --job gone --worker w --dir /srv/gone --";
+    b.sh(&format!(
+        "{run} sh -c 'echo old > /srv/gone/f'; $BIN job bookmark gone saved
+        {run} sh -c 'echo new > /srv/gone/f'; $BIN job rm gone --yes"
+    ))
+    .await;
+    let rewind = "$BIN job rewind gone --at saved --yes";
+    b.fails(rewind, 4, &["bring each removed worker back"])
+        .await;
+    let back = format!("{run} true; {rewind} >&2; {run} cat /srv/gone/f");
+    assert_eq!(b.sh(&back).await, "old\n");
     cluster.finish().await;
 }
 
