@@ -373,11 +373,14 @@ impl Followed {
     }
 }
 
-/// Whether a new base is being made that will replace the journal's present one.
+/// Whether the journal's new base is that of a compaction, and not of a rewind or a whole state.
 fn is_compacting(keeper: &Keeper, journal: JournalId) -> bool {
     let state = keeper.view().read();
     let history = state.history(journal);
-    history.is_some_and(|it| it.pending.is_some() && it.timeline.making.is_none())
+    let pending = history
+        .filter(|it| it.timeline.making.is_none())
+        .and_then(|it| it.pending.as_ref());
+    pending.is_some_and(|it| it.rewind.is_none())
 }
 
 /// Counts the files at the present end of a walk.
