@@ -10,9 +10,15 @@ fail() { echo "FAILED: $*" >&2 && exit 1; }
 
 (cd "$dist" && sha256sum --check --strict SHA256SUMS)
 [ "$(wc -l <"$dist/SHA256SUMS")" = 3 ] || fail 'there are not three checksums'
+# As in the /usr/local of some systems.
+mkdir -m 2775 "$work/bin" "$work/man" "$work/share"
+ln -s ../man "$work/share/man"
 tar --extract --file "$dist"/*.tar.gz --strip-components=1 --directory "$work"
+[ -f "$work/man/man1/dos-cluster.1.gz" ] && [ "$(stat -c %a "$work/bin")" = 2775 ] || fail 'the archive has changed existing folders'
 python3 -m zipfile --extract "$dist"/*-manylinux_2_28_x86_64.whl "$work/wheel"
 dpkg-deb --extract "$dist"/*.deb "$work/package"
+zgrep -q '^=== librocksdb-sys-' "$work/share/doc/dos-cluster/licenses.gz" || fail 'the archive lacks the licenses'
+grep -q '^=== pyo3-' "$work"/wheel/*.dist-info/licenses/LICENSES || fail 'the wheel lacks the licenses'
 
 # Red Hat 8 and Debian 10 have glibc 2.28, and the libgcc of GCC 8, whose newest symbols are those of GCC 7.
 for file in "$work/bin/dos-cluster" "$work/package/usr/bin/dos-cluster" "$work"/wheel/dos_cluster/*.so; do
