@@ -167,6 +167,16 @@ mod tests {
     }
 
     #[test]
+    fn an_image_whose_log_was_purged_before_its_transfer_began_is_not_sent_again() {
+        let transfers = Transfers::default();
+        transfers.purge(600);
+        transfers.begin(NodeId(2), image(500));
+        assert!(transfers.current().is_none());
+        transfers.begin(NodeId(2), image(600));
+        assert_eq!(transfers.image_of(NodeId(2)), Some(600));
+    }
+
+    #[test]
     fn a_large_state_does_not_raise_the_bounds_of_the_log() {
         let large = Sizes {
             image: 1 << 50,

@@ -41,8 +41,14 @@ impl Transfers {
 
     /// Records that a member is sent an image. It counts as on its way until [`settle`](Self::settle) finds that the member
     /// follows.
+    ///
+    /// The log behind it may have been purged since openraft took the image. It is then not recorded, or every later attempt would
+    /// get the same useless image.
     pub fn begin(&self, to: NodeId, image: Image) {
-        self.receivers.lock().insert(to, image);
+        let mut receivers = self.receivers.lock();
+        if index_of(&image) >= *self.purged.borrow() {
+            receivers.insert(to, image);
+        }
     }
 
     /// Last log index of the image that is on its way to a member.
@@ -75,9 +81,9 @@ impl Transfers {
 
     /// Records that the log is about to be purged up to `through`, and ends what needs it.
     pub fn purge(&self, through: u64) {
-        self.receivers
-            .lock()
-            .retain(|_, image| index_of(image) >= through);
+        let mut receivers = self.receivers.lock();
+        receivers.retain(|_, image| index_of(image) >= through);
+        // Under the same lock, so that `begin` cannot come between.
         self.purged.send_replace(through);
     }
 
