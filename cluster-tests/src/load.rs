@@ -150,21 +150,25 @@ impl Load {
         Duration::from_millis(self.longest_gap_ms.swap(0, Ordering::SeqCst))
     }
 
-    /// Waits until `bytes` more than now are durable.
+    /// Waits until `bytes` more than now are durable. A busy machine may take a minute for each step of that.
     pub async fn advance(&self, bytes: u64) {
-        let until = self.durable() + bytes;
-        eventually("the writer goes on", Duration::from_secs(60), async || {
-            assert!(
-                !self.task.is_finished(),
-                "the writer ended: {:?}",
-                self.watch.phase()
-            );
-            let durable = self.durable();
-            crate::wait::check(durable >= until, || {
-                format!("{durable} of {until}: {:?}", self.watch.phase())
+        const STEP_BYTES: u64 = 8 << 20;
+        let end = self.durable() + bytes;
+        while self.durable() < end {
+            let until = end.min(self.durable() + STEP_BYTES);
+            eventually("the writer goes on", Duration::from_secs(60), async || {
+                assert!(
+                    !self.task.is_finished(),
+                    "the writer ended: {:?}",
+                    self.watch.phase()
+                );
+                let durable = self.durable();
+                crate::wait::check(durable >= until, || {
+                    format!("{durable} of {until}: {:?}", self.watch.phase())
+                })
             })
-        })
-        .await;
+            .await;
+        }
     }
 
     /// Waits for the writer to fail; answers why.

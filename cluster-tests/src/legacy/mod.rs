@@ -38,9 +38,14 @@ pub struct Line {
     pub appending: bool,
 }
 
+/// For the tests with deadlines, which have the machine to themselves: it gives up when a legacy worker would.
+pub type TimedLegacyClient = Connection<true>;
+/// For all other tests: it also waits for a busy machine.
+pub type LegacyClient = Connection<false>;
+
 /// A connection in command mode.
 #[derive(Debug)]
-pub struct LegacyClient {
+pub struct Connection<const IS_TIMED: bool> {
     socket: TcpStream,
     /// The longest that `u`, `l` or `a` took.
     pub slowest: Duration,
@@ -85,7 +90,7 @@ async fn read_frame(socket: &mut TcpStream, what: &str, within: Duration) -> Opt
         .unwrap_or_else(|_| panic!("no reply to {what} and no close within {within:?}"))
 }
 
-impl LegacyClient {
+impl<const IS_TIMED: bool> Connection<IS_TIMED> {
     /// Connects.
     ///
     /// # Panics
@@ -136,7 +141,8 @@ impl LegacyClient {
         let shown = String::from_utf8_lossy(payload).into_owned();
         let began = Instant::now();
         self.send(&frame(payload)).await;
-        let reply = read_frame(&mut self.socket, &shown, ANSWER_WITHIN).await;
+        let within = if IS_TIMED { ANSWER_WITHIN } else { PATIENCE };
+        let reply = read_frame(&mut self.socket, &shown, within).await;
         self.slowest = self.slowest.max(began.elapsed());
         let reply = reply.unwrap_or_else(|| panic!("closed instead of a reply to {shown:?}"));
         assert!(reply.len() <= REPLY_BYTES_MAX, "{} bytes", reply.len());

@@ -7,7 +7,7 @@ use std::{
 
 use dos_cluster_tests::{
     TestCluster, assert_pattern,
-    legacy::{GatewayProcess, LegacyClient, LegacyStream},
+    legacy::{GatewayProcess, LegacyStream, TimedLegacyClient},
     pattern, phase,
 };
 
@@ -15,7 +15,7 @@ const COMMIT_WITHIN: Duration = Duration::from_secs(10);
 const NAME: &str = "app-w.journal";
 
 async fn open(address: &str) -> LegacyStream {
-    let client = LegacyClient::in_dir(address, "w").await;
+    let client = TimedLegacyClient::in_dir(address, "w").await;
     client.append(NAME, 0).await.unwrap()
 }
 
@@ -40,7 +40,7 @@ async fn a_stream_through_a_gateway_outlives_the_leader_and_every_byte_lands_onc
             cluster.nodes[leader].kill9();
             for place in survivors.iter().chain(&survivors).chain(&survivors) {
                 let address = cluster.nodes[*place].legacy_address();
-                let mut looker = LegacyClient::in_dir(address, "w").await;
+                let mut looker = TimedLegacyClient::in_dir(address, "w").await;
                 let line = looker.find(NAME).await.unwrap();
                 assert!(line.size >= at_kill, "{line:?} after {at_kill} was synced");
                 slowest = slowest.max(looker.slowest);
@@ -55,7 +55,7 @@ async fn a_stream_through_a_gateway_outlives_the_leader_and_every_byte_lands_onc
     phase("every survivor has every byte once");
     for place in survivors {
         let address = cluster.nodes[place].legacy_address();
-        let mut looker = LegacyClient::in_dir(address, "w").await;
+        let mut looker = TimedLegacyClient::in_dir(address, "w").await;
         let got = looker.get(NAME, 0, 0).await.unwrap();
         assert_eq!(got.len(), total);
         assert_pattern(7, 0, &got);
@@ -71,7 +71,7 @@ async fn ask_until(end: Instant, place: usize, address: &str, synced: &AtomicU64
     let mut round = 0;
     while Instant::now() < end {
         let floor = synced.load(SeqCst);
-        let mut looker = LegacyClient::in_dir(address, "w").await;
+        let mut looker = TimedLegacyClient::in_dir(address, "w").await;
         let line = looker.find(NAME).await.expect("it is there");
         assert!(line.size >= floor, "ls {} of {floor}", line.size);
         let floor = synced.load(SeqCst);
@@ -80,7 +80,7 @@ async fn ask_until(end: Instant, place: usize, address: &str, synced: &AtomicU64
         assert_pattern(9, 0, &got);
         slowest = slowest.max(looker.slowest);
 
-        let mut opener = LegacyClient::in_dir(address, "others").await;
+        let mut opener = TimedLegacyClient::in_dir(address, "others").await;
         let name = format!("n{place}-{round}.journal");
         let reply = opener.ask_in_time(format!("a{name}\t0").as_bytes()).await;
         slowest = slowest.max(opener.slowest);
@@ -148,7 +148,7 @@ async fn lock_outlives_the_leader(fault: Fault) -> Duration {
     let mut stream = open(&first.address).await;
     stream.send(b"0123456789").await;
     stream.synced(COMMIT_WITHIN).await;
-    let closed = LegacyClient::in_dir(&first.address, "w").await;
+    let closed = TimedLegacyClient::in_dir(&first.address, "w").await;
     let closed = closed.append("idle.journal", 0).await.unwrap();
     closed.finish(COMMIT_WITHIN).await;
 
@@ -163,7 +163,7 @@ async fn lock_outlives_the_leader(fault: Fault) -> Duration {
     let mut slowest = Duration::ZERO;
     let intrude = async {
         while Instant::now() < until {
-            let mut looker = LegacyClient::in_dir(&second.address, "w").await;
+            let mut looker = TimedLegacyClient::in_dir(&second.address, "w").await;
             let line = looker.find(NAME).await.unwrap();
             assert!(
                 line.appending,
@@ -179,7 +179,7 @@ async fn lock_outlives_the_leader(fault: Fault) -> Duration {
         }
     };
     let bystander = async {
-        let other = LegacyClient::in_dir(&second.address, "w").await;
+        let other = TimedLegacyClient::in_dir(&second.address, "w").await;
         other.append("idle.journal", 0).await
     };
     let ((), other) = tokio::join!(intrude, bystander);
@@ -192,7 +192,7 @@ async fn lock_outlives_the_leader(fault: Fault) -> Duration {
     phase("the worker has kept its connection, and every byte lands");
     stream.synced(Duration::from_secs(30)).await;
     stream.finish(COMMIT_WITHIN).await;
-    let mut looker = LegacyClient::in_dir(&second.address, "w").await;
+    let mut looker = TimedLegacyClient::in_dir(&second.address, "w").await;
     let got = looker.get(NAME, 0, 0).await.unwrap();
     assert_eq!(got, b"0123456789abcdefghij");
     let line = looker.find(NAME).await.unwrap();
@@ -225,7 +225,7 @@ async fn a_leader_whose_process_is_killed_is_replaced_before_its_silence_would_t
     for _ in 0..3 {
         let leader = cluster.leader().await;
         let survivor = cluster.nodes[(leader + 1) % 3].legacy_address().to_owned();
-        let mut looker = LegacyClient::in_dir(&survivor, "w").await;
+        let mut looker = TimedLegacyClient::in_dir(&survivor, "w").await;
         looker.list().await;
         cluster.nodes[leader].kill9();
         let began = Instant::now();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dos_cluster_tests::{
     TestCluster,
-    legacy::{LegacyClient, append_request, frame},
+    legacy::{TimedLegacyClient, append_request, frame},
     phase,
 };
 use tokio::{io::AsyncWriteExt, net::TcpStream, time::timeout};
@@ -18,7 +18,7 @@ const GREEDY_GROWTH_MAX: u64 = 64 << 20;
 
 /// Others are answered: the client panics when that takes longer than a worker waits.
 async fn others_are_answered(address: &str) -> Duration {
-    let mut client = LegacyClient::in_dir(address, "honest").await;
+    let mut client = TimedLegacyClient::in_dir(address, "honest").await;
     client.list().await;
     client.slowest
 }
@@ -31,7 +31,7 @@ async fn bad_frames_a_peer_that_never_reads_and_ten_thousand_idle_connections_hu
 
     phase("lengths that are none");
     for length in [0_u32, 0x8000_0000, u32::MAX] {
-        let mut client = LegacyClient::connect(&address).await;
+        let mut client = TimedLegacyClient::connect(&address).await;
         client.send(&length.to_be_bytes()).await;
         if length == 0 {
             client.send(b"x").await;
@@ -41,7 +41,7 @@ async fn bad_frames_a_peer_that_never_reads_and_ten_thousand_idle_connections_hu
     phase("half frames, and a giant length that stays");
     let mut held = Vec::new();
     for bytes in [&b"\0\0"[..], b"\0\0\0\x05ua", b"\x7f\xff\xff\xffu"] {
-        let mut client = LegacyClient::connect(&address).await;
+        let mut client = TimedLegacyClient::connect(&address).await;
         client.send(bytes).await;
         held.push(client);
     }
@@ -53,7 +53,7 @@ async fn bad_frames_a_peer_that_never_reads_and_ten_thousand_idle_connections_hu
     others_are_answered(&address).await;
 
     phase("a peer that sends byte by byte, others in between");
-    let mut slow = LegacyClient::connect(&address).await;
+    let mut slow = TimedLegacyClient::connect(&address).await;
     for byte in [frame(b"uslow"), frame(b"l")].concat() {
         slow.send(&[byte]).await;
         others_are_answered(&address).await;
@@ -104,12 +104,12 @@ async fn bad_frames_a_peer_that_never_reads_and_ten_thousand_idle_connections_hu
     ];
     let greedy = greedy.concat();
     for _ in 0..GREEDY_CONNECTIONS {
-        let mut client = LegacyClient::connect(&address).await;
+        let mut client = TimedLegacyClient::connect(&address).await;
         client.send(&greedy).await;
         assert_eq!(client.reply().await, Some(b"ok".to_vec()), "u");
         held.push(client);
     }
-    let mut client = LegacyClient::connect(&address).await;
+    let mut client = TimedLegacyClient::connect(&address).await;
     client.send(&frame(&[b'u'; 70_000])).await;
     assert_eq!(client.reply().await, None, "longer than any request");
     let grown = cluster.nodes[0].resident_bytes().saturating_sub(calm);

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use dos_cluster_tests::{
     TestCluster, eventually,
-    legacy::{GatewayProcess, LegacyClient, LegacyStream},
+    legacy::{GatewayProcess, LegacyStream, TimedLegacyClient},
     phase,
 };
 
@@ -12,7 +12,7 @@ const COMMIT_WITHIN: Duration = Duration::from_secs(10);
 const NAME: &str = "app-w.journal";
 
 async fn open(address: &str, name: &str, offset: u64) -> Result<LegacyStream, String> {
-    let client = LegacyClient::in_dir(address, "w").await;
+    let client = TimedLegacyClient::in_dir(address, "w").await;
     client.append(name, offset).await
 }
 
@@ -40,7 +40,7 @@ async fn a_lock_is_freed_by_fin_and_rst_at_once_and_statuses_come_soon() {
     }
     println!("slowest status {slowest:?}");
     assert!(slowest < Duration::from_millis(900), "{slowest:?}");
-    let mut looker = LegacyClient::in_dir(n2, "w").await;
+    let mut looker = TimedLegacyClient::in_dir(n2, "w").await;
     assert_eq!(looker.sync(NAME).await, 100, "s of a live file");
     let line = looker.find(NAME).await.unwrap();
     assert_eq!((line.size, line.appending), (100, true));
@@ -67,14 +67,14 @@ async fn a_lock_is_freed_by_fin_and_rst_at_once_and_statuses_come_soon() {
     stream.send(b"late bytes of the old incarnation").await;
     while stream.status(COMMIT_WITHIN).await.is_some() {}
     for node in [n1, n2, n3] {
-        let mut looker = LegacyClient::in_dir(node, "w").await;
+        let mut looker = TimedLegacyClient::in_dir(node, "w").await;
         let line = looker.find(NAME).await.unwrap();
         assert_eq!((line.size, line.appending), (101, false), "{node}");
     }
 
     phase("delete of a live file ends its stream, and frees its name");
     let mut stream = open(n2, NAME, 101).await.unwrap();
-    let mut other = LegacyClient::in_dir(n3, "w").await;
+    let mut other = TimedLegacyClient::in_dir(n3, "w").await;
     let reply = other.ask(format!("d{NAME}").as_bytes()).await.unwrap();
     assert_eq!(reply, b"ok");
     stream.send(b"into nowhere").await;
@@ -88,7 +88,7 @@ async fn a_lock_is_freed_by_fin_and_rst_at_once_and_statuses_come_soon() {
 async fn the_lock_of_a_gateway_that_is_gone_is_free_within_ten_seconds() {
     let cluster = TestCluster::start(3).await;
     let gateway = GatewayProcess::start(&cluster.endpoints()).await;
-    let client = LegacyClient::in_dir(&gateway.address, "w").await;
+    let client = TimedLegacyClient::in_dir(&gateway.address, "w").await;
     let mut stream = client.append("f.journal", 0).await.unwrap();
     stream.send(b"0123456789").await;
     stream.synced(COMMIT_WITHIN).await;
@@ -98,7 +98,7 @@ async fn the_lock_of_a_gateway_that_is_gone_is_free_within_ten_seconds() {
     let began = Instant::now();
     let node = cluster.nodes[0].legacy_address();
     let other = eventually("its lock is free", Duration::from_secs(12), async || {
-        let client = LegacyClient::in_dir(node, "w").await;
+        let client = TimedLegacyClient::in_dir(node, "w").await;
         client.append("f.journal", 10).await
     })
     .await;
@@ -111,7 +111,7 @@ async fn the_lock_of_a_gateway_that_is_gone_is_free_within_ten_seconds() {
     stream.send(b"late").await;
     while stream.status(COMMIT_WITHIN).await.is_some() {}
     other.finish(COMMIT_WITHIN).await;
-    let mut looker = LegacyClient::in_dir(node, "w").await;
+    let mut looker = TimedLegacyClient::in_dir(node, "w").await;
     let got = looker.get("f.journal", 0, 0).await.unwrap();
     assert_eq!(got, b"0123456789");
     cluster.finish().await;

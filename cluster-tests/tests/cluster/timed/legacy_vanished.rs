@@ -7,7 +7,7 @@ use std::{
 
 use dos_cluster_tests::{
     Need, TestCluster, eventually,
-    legacy::{GatewayProcess, LegacyClient},
+    legacy::{GatewayProcess, TimedLegacyClient},
     phase, skip,
 };
 
@@ -104,7 +104,7 @@ async fn the_lock_of_a_host_that_vanished_is_free_within_ten_seconds() {
     phase("it appends");
     let mut worker = host.append(port);
     eventually("its bytes are there", FREED_WITHIN, async || {
-        let mut looker = LegacyClient::in_dir(node, "w").await;
+        let mut looker = TimedLegacyClient::in_dir(node, "w").await;
         let line = looker.find("f.journal").await;
         let there = line
             .as_ref()
@@ -117,7 +117,7 @@ async fn the_lock_of_a_host_that_vanished_is_free_within_ten_seconds() {
     host.vanish();
     let began = Instant::now();
     let stream = eventually("its lock is free", FREED_WITHIN, async || {
-        let client = LegacyClient::in_dir(node, "w").await;
+        let client = TimedLegacyClient::in_dir(node, "w").await;
         client.append("f.journal", 10).await
     })
     .await;
