@@ -1,5 +1,7 @@
 """Rollbacks that meet another rollback, a bookmark's removal, or a restored cluster."""
 
+import os
+import pty
 import shlex
 import signal
 import subprocess
@@ -17,15 +19,16 @@ class Asking:
 
     def __init__(self, hosts: str = "root@n1,root@n2") -> None:
         line = shlex.split(f"{COMMAND} --rollback".replace("root@n1,root@n2", hosts))
-        pipe = subprocess.PIPE
-        self.process = subprocess.Popen(line, stdin=pipe, stdout=pipe, stderr=subprocess.STDOUT, text=True)
+        self.keyboard, terminal = pty.openpty()
+        self.process = subprocess.Popen(line, stdin=terminal, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+        os.close(terminal)
         self.read_until("to go on")
 
     def read_until(self, words: str) -> None:
         assert any(words in it for it in self.process.stdout or []), words
 
     def confirm(self) -> None:
-        print("shop/web", file=self.process.stdin, flush=True)
+        os.write(self.keyboard, b"shop/web\n")
 
     def signal_ssh(self, name: str) -> None:
         sh(f"kill -{name} $(pgrep -P {self.process.pid})")

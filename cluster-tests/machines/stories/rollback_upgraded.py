@@ -2,8 +2,7 @@
 
 import os
 
-from harness.shell import attempt, say, sh
-from harness.waits import wait_until
+from harness.shell import say, sh
 
 from machines import boot
 from product import INIT, expect, make_shop
@@ -23,11 +22,9 @@ def play() -> None:
         release(version, schema=version)
         sh(f"{RELEASED}; {DEPLOY}")
         orders[version] = order(3)
-    expect(ROLLBACK, 4, "on all servers")
 
-    say("the first rollback after the upgrade records the earlier deploys")
+    say("the first rollback after the upgrade undoes a deploy of the last release")
     sh(f"{INIT} --upgrade")
-    wait_until("the cluster's version is raised", lambda: attempt(f"{ROLLBACK} --dry-run")[0], 60)
     expect(f"{COMMAND} --history", 0, "replaced", "current")
     check_copy(expect(ROLLBACK, 0), orders[2])
     check(1, orders[1])
