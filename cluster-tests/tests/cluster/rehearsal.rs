@@ -13,7 +13,8 @@ use dos_cluster_tests::{
     wait::check,
 };
 
-const WITHIN: Duration = Duration::from_secs(60);
+/// On a busy machine a trial can take over ten seconds, and the server then rests nine times as long.
+const WITHIN: Duration = Duration::from_mins(3);
 
 /// What the status says of restores.
 async fn restores(cluster: &TestCluster) -> serde_json::Value {

@@ -1,6 +1,6 @@
 //! Pastes the tutorial unchanged into one shell, which has its own ports, mounts and processes.
 
-use std::process::Command;
+use std::{process::Command, time::Duration};
 
 use dos_cluster_tests::cli;
 
@@ -41,7 +41,9 @@ async fn the_tutorial_works_as_pasted() {
         .env_clear()
         .env("PATH", path)
         .env("TMPDIR", dir.path());
-    let printed = cli::run(shell, &[]).await.done().stdout;
+    // The script has many commands, so the limit for one command is too short on a busy machine.
+    let printed = cli::run_within(Duration::from_mins(6), shell, &[]).await;
+    let printed = printed.done().stdout;
 
     let mut rest = printed.as_str();
     for shown in expected {
