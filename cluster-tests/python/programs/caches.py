@@ -3,6 +3,7 @@
 import mmap
 import os
 import re
+import sqlite3
 import subprocess
 from pathlib import Path
 
@@ -49,6 +50,18 @@ def cached_files_take_no_requests() -> None:
     assert count < FILES // 2, count
 
 
+def repeated_queries_take_no_requests() -> None:
+    """Before each query, SQLite looks for two files that are not there."""
+    db = sqlite3.connect("db", isolation_level=None)
+    db.executescript("CREATE TABLE t(v); INSERT INTO t VALUES ('found')")
+    before = requests()
+    for _ in range(1000):
+        assert db.execute("SELECT * FROM t").fetchall() == [("found",)]
+    # The directory takes ten a second.
+    count = requests() - before
+    assert count < 200, count
+
+
 def a_listing_has_the_changes_since_one_that_overlaps_it() -> None:
     Path("many").mkdir()
     for nth in range(3000):
@@ -80,5 +93,6 @@ def only_cached_holes_count_as_data() -> None:
 
 
 cached_files_take_no_requests()
+repeated_queries_take_no_requests()
 a_listing_has_the_changes_since_one_that_overlaps_it()
 only_cached_holes_count_as_data()

@@ -63,17 +63,6 @@ def publish(draft: str, name: str) -> None:
     os.rename(draft, name)
 
 
-def selects() -> None:
-    """Repeats a query after the end of its input."""
-    db = sqlite3.connect("db", isolation_level=None)
-    db.executescript("CREATE TABLE t(v); INSERT INTO t VALUES ('found')")
-    for _ in range(2):
-        db.execute("SELECT * FROM t").fetchall()
-    print("asked", flush=True)
-    sys.stdin.read()
-    print(db.execute("SELECT * FROM t").fetchall(), flush=True)
-
-
 def evicted() -> None:
     """Overwrites 8 KiB by one call, from shared memory whose end is not mapped in, as after memory pressure."""
     memory = mmap.mmap(-1, 3 * 4096)

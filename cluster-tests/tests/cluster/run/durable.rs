@@ -277,18 +277,3 @@ async fn a_restored_state_can_have_a_part_of_an_aligned_write() {
     assert_eq!(new_bytes("", "page").await, 12 << 10);
     cluster.finish().await;
 }
-
-#[tokio::test]
-async fn a_repeated_query_needs_no_request() {
-    let Some((cluster, a, _)) = two_hosts().await else {
-        return;
-    };
-    let run = a.hold("", "", "").await;
-    let mut queries = a.start(&format!("{COMMITS} selects"));
-    queries.says("asked").await;
-    run.signal(Signal::STOP);
-    queries.go_on();
-    queries.says("found").await;
-    run.signal(Signal::CONT);
-    cluster.finish().await;
-}
