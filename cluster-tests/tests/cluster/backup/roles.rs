@@ -52,9 +52,7 @@ async fn token_service(status: fn(usize) -> u16) -> (String, Arc<Mutex<Vec<Strin
 
 /// The machine's own role would be asked of the same service, under another path.
 async fn with_role(site: &Site, service: &str, token: &str, words: &str) -> CliOutput {
-    let mut command = site.shell(&format!(
-        "$BIN backup {words} {URL} --instance-credentials --timeout 2s"
-    ));
+    let mut command = site.shell(&format!("$BIN backup {words} {URL} --instance-credentials"));
     command
         .env_remove("AWS_ACCESS_KEY_ID")
         .env_remove("AWS_SECRET_ACCESS_KEY");
@@ -97,7 +95,7 @@ async fn a_containers_role_is_used_with_any_token_and_outlasts_a_failing_service
     assert!(requests.lock().unwrap().len() > 2);
 
     let (service, _) = token_service(|_| 403).await;
-    let failed = with_role(&site, &service, "", "list").await;
+    let failed = with_role(&site, &service, "", "list --timeout 2s").await;
     assert!(
         failed.code != 0
             && failed

@@ -56,6 +56,10 @@ async fn faults_of_a_program(cluster: &TestCluster, found: &mut Found) {
     found.next(cluster, "start", "started on host1").await;
 
     phase("a switchover, a restart, a stop and a rewind");
+    shows(cluster, "the cluster knows the standby", |it| {
+        it["standbys"][0]["caught_up"] == true
+    })
+    .await;
     a.sh("$BIN worker switchover shop/db").await;
     assert!(
         found
@@ -222,8 +226,9 @@ async fn a_program_at_its_max_size_and_hosts_with_other_limits_are_findings() {
     assert!(metric(&cluster, "dos_job_differing_max_sizes").await);
 
     a.fails(&noise("f", 3, 1), 1, &["No space"]).await;
-    shows(&cluster, "it is full", |it| {
-        it["program"]["state"] == "full"
+    // The renewal that reports the refusal may come before the end of the sync.
+    shows(&cluster, "it is full, and has a commit", |it| {
+        it["program"]["state"] == "full" && !it["commits"].is_null()
     })
     .await;
     finds(&cluster, "max_size", true).await;

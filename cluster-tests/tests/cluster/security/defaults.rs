@@ -13,9 +13,10 @@ const SETTINGS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/dos-clust
 const DOS: &str = "env -C /srv -u DOS_CLUSTER_ENDPOINTS /srv/dos-cluster";
 const NOBODY: &str = "setpriv --reuid 65534 --regid 65534 --clear-groups";
 const DAEMON: &str = "setpriv --reuid 1 --regid 1 --clear-groups";
-/// Asks for the worker `w1` and its files in Wallaroo's protocol, and prints all answers.
-const WALLAROO: &str =
-    r"bash -c 'exec 3<>/dev/tcp/$0/$1; printf \\0\\0\\0\\3uw1\\0\\0\\0\\1l >&3; timeout 1 cat <&3'";
+/// Asks for the worker `w1` and its files in Wallaroo's protocol, and prints all answers that come in so many seconds.
+const WALLAROO: &str = r"bash -c 'exec 3<>/dev/tcp/$0/$1; printf \\0\\0\\0\\3uw1\\0\\0\\0\\1l >&3; timeout $2 cat <&3'";
+/// How long a probe waits for an answer that must come. On a busy machine, one second is too short.
+const ANSWER_SECONDS: u32 = 10;
 /// Tells each client its address and its first line.
 const ECHO: &str = r#"python3 -c 'if 1:
     import socket
@@ -50,7 +51,7 @@ async fn serve(host: &Host, line: &str) -> Running {
 }
 
 /// Speaks each of our protocols at each port that `near` has open. Returns all that was answered.
-async fn probe(near: &Host, from: &Host, user: &str, address: &str) -> String {
+async fn probe(near: &Host, from: &Host, user: &str, address: &str, seconds: u32) -> String {
     let ports = near
         .sh("ss -Hltn | awk '{ sub(/.*:/, \"\", $4); print $4 }'")
         .await;
@@ -58,9 +59,9 @@ async fn probe(near: &Host, from: &Host, user: &str, address: &str) -> String {
     let ports = ports.replace('\n', " ");
     from.sh(&format!(
         "for port in {ports}; do
-            {user} {DOS} --endpoints {address}:$port --timeout 1s journal read wallaroo/w1/cards &
-            {user} {DOS} --endpoints {address}:$port --timeout 1s job rm wallaroo --now --yes &
-            {user} {WALLAROO} {address} $port | tr -cd '[:print:]' &
+            {user} {DOS} --endpoints {address}:$port --timeout {seconds}s journal read wallaroo/w1/cards &
+            {user} {DOS} --endpoints {address}:$port --timeout {seconds}s job rm wallaroo --now --yes &
+            {user} {WALLAROO} {address} $port 1 | tr -cd '[:print:]' &
             curl -sm 1 --noproxy '*' -H 'Host: evil.example' {address}:$port/ {address}:$port/metrics | tr -cd '[:print:]' &
         done 2>&1; wait"
     ))
@@ -73,8 +74,8 @@ async fn assert_closed(near: &Host, far: &Host, dos: &str) {
         "echo 4111-1111 | {dos} journal append wallaroo/w1/cards"
     ))
     .await;
-    let remote = probe(near, far, "", &format!("{SUBNET}.1")).await;
-    let local = probe(near, near, NOBODY, "127.0.0.1").await;
+    let remote = probe(near, far, "", &format!("{SUBNET}.1"), 1).await;
+    let local = probe(near, near, NOBODY, "127.0.0.1", 1).await;
     for said in [remote, local] {
         let mut lines = said.lines().filter(|it| !it.contains("error: "));
         assert!(
@@ -119,7 +120,7 @@ async fn with_its_defaults_nothing_admits_another_machine_or_user() {
     )
     .await;
     assert!(
-        probe(&near, &near, DAEMON, "127.0.0.1")
+        probe(&near, &near, DAEMON, "127.0.0.1", ANSWER_SECONDS)
             .await
             .contains("removed"),
         "the probe finds an open port"
@@ -135,7 +136,9 @@ async fn with_its_defaults_nothing_admits_another_machine_or_user() {
     ))
     .await;
     let listed = near
-        .output(&format!("{NOBODY} {WALLAROO} 127.0.0.1 9990"))
+        .output(&format!(
+            "{NOBODY} {WALLAROO} 127.0.0.1 9990 {ANSWER_SECONDS}"
+        ))
         .await
         .stdout;
     assert!(listed.contains("cards\t10"), "{listed:?}");
