@@ -61,11 +61,12 @@ mod tests {
     use super::*;
     use crate::cli::Cli;
     use clap::CommandFactory;
+    use std::io::Write;
 
     #[test]
     fn bash_completes_after_a_subcommand() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&file, script(Shell::Bash, &Cli::command())).unwrap();
+        let mut file = tempfile::NamedTempFile::new().unwrap();
+        write!(file, "{}", script(Shell::Bash, &Cli::command())).unwrap();
         let complete = r#"source "$0"; COMP_WORDS=(dos-cluster job rollback --allow) COMP_CWORD=3
             _dos__cluster dos-cluster --allow rollback; echo "${COMPREPLY[*]}""#;
         let mut bash = std::process::Command::new("bash");

@@ -20,7 +20,9 @@ class Asking:
     def __init__(self, hosts: str = "root@n1,root@n2") -> None:
         line = shlex.split(f"{COMMAND} --rollback".replace("root@n1,root@n2", hosts))
         self.keyboard, terminal = pty.openpty()
-        self.process = subprocess.Popen(line, stdin=terminal, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+        self.process = subprocess.Popen(
+            line, stdin=terminal, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+        )
         os.close(terminal)
         self.read_until("to go on")
 
