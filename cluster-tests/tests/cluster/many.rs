@@ -39,6 +39,7 @@ async fn a_list_longer_than_one_answer_comes_in_parts_and_is_refused_in_one() {
     phase("checkpoints that cover a hundred journals with long names");
     let mut offsets = BTreeMap::new();
     client.open_worker(&many, None).await.unwrap();
+    client.open_worker(&few, None).await.unwrap();
     for number in 0..100 {
         let name: JournalName = format!("{number:0200}").parse().unwrap();
         let journal = many.journal(name.clone());
@@ -60,7 +61,6 @@ async fn a_list_longer_than_one_answer_comes_in_parts_and_is_refused_in_one() {
     for number in 1..=checkpoints {
         commit(&many, number as u64, offsets.clone()).await;
     }
-    client.open_worker(&few, None).await.unwrap();
     commit(&few, 1, BTreeMap::new()).await;
 
     phase("the library and the command line get all of them, in order");

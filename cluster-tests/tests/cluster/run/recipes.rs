@@ -402,7 +402,12 @@ async fn git_loses_no_answer() {
 
 #[tokio::test]
 async fn git_loses_no_answer_without_the_gate() {
-    loses_nothing("git", 0, ungated).await;
+    // The recipe's first block only creates the repository.
+    loses_nothing("git", 0, |it| match it.contains("git daemon") {
+        true => ungated(it),
+        false => it.to_owned(),
+    })
+    .await;
 }
 
 #[tokio::test]
