@@ -113,7 +113,10 @@ async fn sqlite_keeps_its_commits_through_a_replaced_node_full_disks_and_a_resto
         "{RUN} --dir old -- sqlite3 -bail \"$PWD/old/shop.db\""
     )));
     shop.advance().await;
-    run(&format!("dos-cluster backup create {URL} --no-encryption")).await;
+    run(&format!(
+        "dos-cluster backup create {URL}-plain --no-encryption"
+    ))
+    .await;
 
     phase("the leader's machine is replaced");
     let lost = cluster.leader().await;
@@ -132,9 +135,11 @@ async fn sqlite_keeps_its_commits_through_a_replaced_node_full_disks_and_a_resto
     fill_up_to(&cluster, 100 << 20).await;
     let stalled_at = *shop.acknowledged.borrow();
     assert_eq!(
-        run(&format!("dos-cluster backup create {URL} --no-encryption"))
-            .await
-            .stderr,
+        run(&format!(
+            "dos-cluster backup create {URL}-plain --no-encryption"
+        ))
+        .await
+        .stderr,
         ""
     );
     assert!(*shop.acknowledged.borrow() <= stalled_at + 1);
@@ -145,7 +150,9 @@ async fn sqlite_keeps_its_commits_through_a_replaced_node_full_disks_and_a_resto
 
     phase("the backup of the manual, while commits go on");
     let backed_up = run(blocks.next().unwrap()).await;
-    assert_eq!(backed_up.stderr, "");
+    let mut said = backed_up.stderr.lines();
+    assert!(said.next().unwrap().starts_with("note: keep a copy"));
+    assert_eq!(said.next(), None);
     let status = cluster.cli(&["status", "-o", "json"]).await.json();
     let ages = &status["backups"];
     assert!(
@@ -168,10 +175,12 @@ async fn sqlite_keeps_its_commits_through_a_replaced_node_full_disks_and_a_resto
     );
 
     phase("a new cluster, and the same program on a new machine");
-    let restore = format!("dos-cluster backup restore {URL} --data-dir node1 --retire-old-cluster");
+    let restore = format!(
+        "dos-cluster backup restore {URL} --key-file backup.key --data-dir node1 --retire-old-cluster"
+    );
     let _ = run(&restore)
         .await
-        .exits_with(0, &["revocations", "forgotten"]);
+        .exits_with(0, &["lacks the revocations", "certs revoke"]);
     cluster.nodes[0].start();
     cluster.ready().await;
     for place in 1..3 {
@@ -182,7 +191,10 @@ async fn sqlite_keeps_its_commits_through_a_replaced_node_full_disks_and_a_resto
     assert_eq!(run(&again).await.stdout, expected);
 
     phase("with backups of two clusters, a restore does not guess");
-    run(&format!("dos-cluster backup create {URL} --no-encryption")).await;
+    run(&format!(
+        "dos-cluster backup create {URL} --key-file backup.key"
+    ))
+    .await;
     let refused = cli::run(shell(&restore), &[]).await;
     let _ = refused.exits_with(4, &["2 clusters", "--backup 2"]);
     cluster.converged().await;
