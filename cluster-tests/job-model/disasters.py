@@ -243,6 +243,9 @@ def start_new_cluster(world: World, lost_ms: int, exact: list[Jobs], result: Res
 
     for name in exact[0].keys() - set(names):
         require(any(name not in it for it in allowed(name)), f"`{result.line}` has left {name} out without a warning")
+
+    archived = world.states_between(archived_by(world, lost_ms), lost_ms)
+    world.left_behind += [{name: job} for it in archived for name, job in it.items() if name not in names]
     world.record(lost_ms)
 
 
@@ -253,7 +256,7 @@ def restore_archive(world: World) -> None:
 
     # Nothing tells the command what the cluster did after its last upload.
     exact = world.states_between(world.archived_ms[-1], lost_ms)
-    start_new_cluster(world, lost_ms, exact, result, [])
+    start_new_cluster(world, lost_ms, exact, result, world.left_behind)
 
 
 def restore_archive_earlier(world: World) -> None:
@@ -269,7 +272,7 @@ def restore_archive_earlier(world: World) -> None:
     exact = world.states_between(time_ms, time_ms)
     for name in (it["worker"].split("/")[0] for it in result.json["workers"] if it["problem"]):
         require(name not in exact[0], f"`{result.line}` cannot restore {name}, which the archive had then")
-    start_new_cluster(world, lost_ms, exact, result, earlier)
+    start_new_cluster(world, lost_ms, exact, result, earlier + world.left_behind)
 
 
 def restore_backup(world: World) -> None:

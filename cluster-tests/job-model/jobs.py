@@ -398,10 +398,12 @@ def restart_alone(world: World, job: Job) -> Result:
 def restart_in_removed_job(world: World) -> None:
     """The whole job returns with the worker, and keeps its line."""
     job = world.pick_job(lambda it: can_restart_alone(it) and it.is_removed)
+    has_old_epoch = max(job.complete | job.begun).rollback_epoch != job.last_rollback_epoch
     commit = restart_alone(world, job)
-    # The job may have been removed before a disaster.
-    if "restored or recovered" not in commit.stderr:
-        commit.succeeds()
+    # The job may have been removed before a disaster, or between a rollback and its next checkpoint.
+    if "restored or recovered" in commit.stderr or has_old_epoch and "a rollback has discarded" in commit.stderr:
+        return
+    commit.succeeds()
 
 
 def restart_in_new_cluster(world: World) -> None:

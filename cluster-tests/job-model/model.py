@@ -40,6 +40,8 @@ class Job:
     is_removed: bool = False
     # That of the last rollback. `None` after a removal or a disaster, until the next rollback.
     rollback_epoch: int | None = 0
+    # The same, but it outlasts a removal and a disaster.
+    last_rollback_epoch: int = 0
     # The epochs of the processes that may write.
     epochs: dict[str, int] = field(default_factory=dict)
 
@@ -98,7 +100,7 @@ class Job:
         self.roster = set(self.complete[target])
         self.begun, self.epochs = {}, {}
         self.is_removed = False
-        self.rollback_epoch = rollback_epoch
+        self.rollback_epoch = self.last_rollback_epoch = rollback_epoch
 
     def fence(self) -> None:
         """Ends all processes, and the rollback that they belong to."""

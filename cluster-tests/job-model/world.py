@@ -76,6 +76,8 @@ class World:
     backups: list[Copy] = field(default_factory=list)
     # The directory of a member of the present cluster that has fallen behind.
     survivor: Copy | None = None
+    # The jobs that a new cluster did not get. The archive keeps them, and restores them with a warning.
+    left_behind: list[Jobs] = field(default_factory=list)
     # The times between two operations, and the times at which the archive had caught up.
     moments_ms: list[int] = field(default_factory=list)
     archived_ms: list[int] = field(default_factory=list)
