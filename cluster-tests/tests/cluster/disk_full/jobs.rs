@@ -16,7 +16,7 @@ use crate::run::site::finds;
 const AT_LIMIT: &str = "has reached its limit";
 
 async fn append(endpoints: &str, journal: &str, kib: usize) -> CliOutput {
-    let words = ["--timeout", "10s", "journal", "append", journal];
+    let words = ["journal", "append", journal];
     cli_with_stdin(endpoints, &words, &vec![7; kib << 10]).await
 }
 

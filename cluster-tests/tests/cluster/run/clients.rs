@@ -130,8 +130,7 @@ async fn a_switchover_loses_no_new_connection_and_needs_a_live_standby() {
     let mut first = start(&a, "--standby", &program).await;
     client.fails(switchover, 4, &["has no standby"]).await;
     let second = start(&b, "--standby", &program).await;
-    let is_listed = |shown: &serde_json::Value| shown["standbys"][0]["caught_up"] == true;
-    site::shows(&cluster, "the standby", is_listed).await;
+    site::has_standby(&cluster).await;
     client
         .fails(&format!("{switchover} --to host1"), 4, &["already"])
         .await;

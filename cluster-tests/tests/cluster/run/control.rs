@@ -3,7 +3,7 @@
 use dos_cluster_tests::phase;
 use rustix::process::Signal;
 
-use super::site::{shown, shows, two_hosts};
+use super::site::{has_standby, shown, two_hosts};
 
 /// Notes each start and each orderly stop.
 const PROGRAM: &str = "--workdir /srv/shop -- sh -c 'trap \"echo stop >>log; exit\" TERM; echo start >>log; sync log; echo up; sleep 1000 & wait'";
@@ -19,10 +19,7 @@ async fn a_stopped_worker_stays_stopped_on_all_hosts_and_can_be_rewound() {
     first.says("up\n").await;
     let mut second = b.start(&line);
     second.says("has caught up").await;
-    shows(&cluster, "a standby", |it| {
-        it["standbys"][0]["caught_up"] == true
-    })
-    .await;
+    has_standby(&cluster).await;
     assert_eq!(
         a.sh("$BIN worker list | sed -n 2p | xargs | cut -d' ' -f1-4")
             .await,

@@ -2,7 +2,7 @@
 
 use dos_cluster_tests::phase;
 
-use super::site::{finds, shows, two_hosts};
+use super::site::{finds, has_standby, shows, two_hosts};
 
 #[tokio::test]
 async fn the_program_its_check_its_kill_command_and_exec_get_the_variables_of_a_file() {
@@ -55,10 +55,7 @@ async fn a_host_that_has_missed_a_deploy_takes_over_only_when_it_is_told_to() {
     let mut old = a.start(&line("1-a"));
     old.says("started\n").await;
     let mut new = b.start(&line("2-b"));
-    shows(&cluster, "a standby", |it| {
-        it["standbys"][0]["caught_up"] == true
-    })
-    .await;
+    has_standby(&cluster).await;
     a.sh("$BIN worker switchover shop/db").await;
     new.says("started\n").await;
     old.says("has missed a deploy").await;

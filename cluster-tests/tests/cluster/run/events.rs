@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::{
     outages::FROZEN,
-    site::{Host, WITHIN, finds, is_possible, noise, shows, two_hosts},
+    site::{Host, WITHIN, finds, has_standby, is_possible, noise, shows, two_hosts},
 };
 
 async fn events(cluster: &TestCluster, of: &[&str]) -> Vec<Value> {
@@ -56,10 +56,7 @@ async fn faults_of_a_program(cluster: &TestCluster, found: &mut Found) {
     found.next(cluster, "start", "started on host1").await;
 
     phase("a switchover, a restart, a stop and a rewind");
-    shows(cluster, "the cluster knows the standby", |it| {
-        it["standbys"][0]["caught_up"] == true
-    })
-    .await;
+    has_standby(cluster).await;
     a.sh("$BIN worker switchover shop/db").await;
     assert!(
         found

@@ -8,7 +8,7 @@ use dos_cluster_tests::{TestCluster, eventually, load::scramble, phase, wait::ch
 
 use super::{
     full::fill,
-    site::{self, Host, Running, WITHIN, next_second, noise, setting, shown, shows},
+    site::{self, Host, Running, WITHIN, has_standby, next_second, noise, setting, shown, shows},
     sizes::{SUM, change},
 };
 use crate::{
@@ -298,10 +298,7 @@ impl Shop {
                 && it["history"]["under_way"].is_null()
         })
         .await;
-        shows(&self.cluster, "a standby", |it| {
-            it["standbys"][0]["caught_up"] == true
-        })
-        .await;
+        has_standby(&self.cluster).await;
         for line in [
             "bookmark shop/db more",
             "rewind shop/db --at mark0 --yes",

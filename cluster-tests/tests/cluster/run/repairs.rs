@@ -4,7 +4,7 @@ use dos_cluster_tests::phase;
 
 use super::{
     copies::{CUT_OFF, STORE, UNPLUG},
-    site::{Host, MOUNT_DISK, Running, cluster_on_network, is_possible, noise, shows},
+    site::{Host, MOUNT_DISK, Running, cluster_on_network, has_standby, is_possible, noise, shows},
     sizes::{SUM, change, uploads},
 };
 
@@ -264,10 +264,7 @@ async fn the_tables_of_many_files_follow_a_switchover_and_a_rewind_in_memory() {
     second.says_again("holding", 2).await;
     assert_eq!(b.sh(PICTURE).await, good);
     // As a standby, it compares its files with the list that the rewind has left.
-    shows(&cluster, "a standby", |it| {
-        it["standbys"][0]["caught_up"] == true
-    })
-    .await;
+    has_standby(&cluster).await;
     b.sh("$BIN worker switchover shop/db").await;
     second.says_again("has caught up", 2).await;
     assert!(!second.said().contains("corrupt"), "{}", second.said());

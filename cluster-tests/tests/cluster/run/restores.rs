@@ -83,7 +83,9 @@ async fn a_directory_of_run_is_replaced_only_if_that_costs_nothing() {
     let Some((mut cluster, a, b)) = two_hosts().await else {
         return;
     };
-    let mut holder = a.hold("--sync-timeout 1s", "", "echo late > f").await;
+    let mut holder = a
+        .hold("--sync-timeout 1s --lease 10m", "", "echo late > f")
+        .await;
     let mut standby = b.start("$RUN --standby -- true");
     standby.says("has caught up").await;
     b.sh("$BIN run --job shop --worker other --dir other -- true; mkdir kept; $BIN backup create kept/b")
@@ -115,6 +117,7 @@ async fn a_directory_of_run_is_replaced_only_if_that_costs_nothing() {
     cluster.ready().await;
     a.fails(&format!("{RESTORE} /srv/shop"), 1, &["the cluster lacks"])
         .await;
+    site::free_lease(&cluster).await;
     let way_out = format!("$RUN -- true; {RESTORE} /srv/shop --force >&2; ls -A /srv/shop");
     assert_eq!(a.sh(&way_out).await, "f\n");
     cluster.finish().await;

@@ -389,6 +389,14 @@ pub(crate) async fn shows(
     .await;
 }
 
+/// Waits until the cluster knows that the standby has caught up. The standby says so earlier.
+pub(crate) async fn has_standby(cluster: &TestCluster) {
+    shows(cluster, "a standby has caught up", |it| {
+        it["standbys"][0]["caught_up"] == true
+    })
+    .await;
+}
+
 /// Waits until `status` has a finding, or has it no more.
 pub(crate) async fn finds(cluster: &TestCluster, name: &str, is_found: bool) {
     eventually(name, WITHIN, async || {
