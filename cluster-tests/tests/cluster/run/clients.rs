@@ -151,7 +151,7 @@ async fn a_switchover_loses_no_new_connection_and_needs_a_live_standby() {
         assert!(said.contains(&format!("\"to\": \"{name} ")), "{said}");
         new.sh("curl -fs 127.0.0.1:7423/primary").await;
         old.fails("curl -fs 127.0.0.1:7423/primary", 22, &[]).await;
-        site::shows(&cluster, "the old holder stands by", is_listed).await;
+        site::has_standby(&cluster).await;
     }
     for mut hammer in hammers {
         hammer.go_on();
