@@ -216,7 +216,9 @@ def lose_cluster(world: World) -> int:
     return now_ms()
 
 
-def start_new_cluster(world: World, lost_ms: int, exact: list[Jobs], result: Result, earlier: list[Jobs]) -> None:
+def start_new_cluster(
+    world: World, lost_ms: int, exact: list[Jobs], result: Result, earlier: list[Jobs], from_archive: bool = False
+) -> None:
     """Starts the server, and continues with the states that its jobs turn out to have.
 
     A job must be in one of the `exact` states, or in one of the `earlier` ones if `result` names it.
@@ -229,7 +231,8 @@ def start_new_cluster(world: World, lost_ms: int, exact: list[Jobs], result: Res
         rows = result.json.get("workers", []) if earlier else []
         problems = [it["worker"] for it in rows if it["problem"]]
         is_named = any(f"{name}{end}" in f"{it} " for it in result.warnings + problems for end in " /,:")
-        return exact + earlier if is_named else exact
+        left_behind = [it for it in world.left_behind if from_archive and name in it]
+        return exact + earlier + left_behind if is_named else exact
 
     world.jobs, world.survivor = {}, None
     for name in sorted(names):
@@ -256,7 +259,7 @@ def restore_archive(world: World) -> None:
 
     # Nothing tells the command what the cluster did after its last upload.
     exact = world.states_between(world.archived_ms[-1], lost_ms)
-    start_new_cluster(world, lost_ms, exact, result, world.left_behind)
+    start_new_cluster(world, lost_ms, exact, result, [], from_archive=True)
 
 
 def restore_archive_earlier(world: World) -> None:
@@ -272,7 +275,7 @@ def restore_archive_earlier(world: World) -> None:
     exact = world.states_between(time_ms, time_ms)
     for name in (it["worker"].split("/")[0] for it in result.json["workers"] if it["problem"]):
         require(name not in exact[0], f"`{result.line}` cannot restore {name}, which the archive had then")
-    start_new_cluster(world, lost_ms, exact, result, earlier + world.left_behind)
+    start_new_cluster(world, lost_ms, exact, result, earlier, from_archive=True)
 
 
 def restore_backup(world: World) -> None:
