@@ -334,7 +334,7 @@ impl SnapshotDir {
             // on: were it removed first, a power cut before the rename is durable would leave none.
             remove_dir_all(built);
         } else {
-            fs::rename(built, &path)?;
+            fs::with_room(|| fs::rename(built, &path), fs::is_full)?;
         }
         fs::sync_dir(&self.dir)?; // IMPORTANT: a purge relies on this image
         Ok(SnapshotHandle::new(path))

@@ -7,7 +7,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::GroupId;
 use super::block_buffer::BlockBuffer;
 use super::record::{Generation, LogState, Record, encode};
-use super::segment::{FIRST_RECORD, Segment, encode_header, is_reusable, segment_path};
+use super::segment::{
+    FIRST_RECORD, Segment, encode_header, is_reusable, rename_if_room, segment_path,
+};
 use crate::env::{fs, rng};
 use crate::storage::{StorageError, crashsafe};
 
@@ -32,7 +34,7 @@ impl Active {
         let bytes = u64::from(self.written).next_multiple_of(fs::BLOCK_BYTES as u64);
         let segment = &self.segment;
         if segment.file_bytes.load(Ordering::Relaxed) > bytes {
-            let shortened = self.file.set_len(bytes);
+            let shortened = fs::with_room(|| self.file.set_len(bytes), fs::is_full);
             shortened.map_err(StorageError::io("shorten", &segment.path))?;
             segment.file_bytes.store(bytes, Ordering::Relaxed);
         }
@@ -44,22 +46,25 @@ impl Active {
 pub(super) fn begin_segment(
     dir: &Path,
     sequence: u64,
-    mut spare: Option<(PathBuf, u64)>,
+    spare: Option<(PathBuf, u64)>,
     head: &LogState,
     direct: bool,
     buffer: &mut BlockBuffer,
 ) -> Result<Active, StorageError> {
     let path = segment_path(dir, sequence);
     let mut file_bytes = 0;
-    if let Some((spare, _)) = spare.take_if(|(spare, _)| !is_reusable(spare, sequence)) {
-        // An operator who is short of space may have deleted it.
-        fs::unless_missing(fs::remove_file(&spare)).map_err(StorageError::io("remove", &spare))?;
-    }
     if let Some((spare, bytes)) = spare {
-        fs::rename(&spare, &path).map_err(StorageError::io("rename", &spare))?;
-        // IMPORTANT: the name is durable before anything in the file is acknowledged.
-        crashsafe::sync_parent(&path)?;
-        file_bytes = bytes;
+        if is_reusable(&spare, sequence)
+            && rename_if_room(&spare, &path).map_err(StorageError::io("rename", &spare))?
+        {
+            // IMPORTANT: the name is durable before anything in the file is acknowledged.
+            crashsafe::sync_parent(&path)?;
+            file_bytes = bytes;
+        } else {
+            // An operator who is short of space may have deleted it.
+            fs::unless_missing(fs::remove_file(&spare))
+                .map_err(StorageError::io("remove", &spare))?;
+        }
     }
     let file = open_segment(&path, direct)?;
     crashsafe::sync_parent(&path)?;

@@ -106,7 +106,9 @@ impl MarkerFile {
         } else {
             SLOT_BYTES as u64
         };
-        fs::write_all_at(&self.file, &encode(counter, marker), slot)
+        // On ZFS and Btrfs, overwriting needs room too.
+        let bytes = encode(counter, marker);
+        fs::with_room(|| fs::write_all_at(&self.file, &bytes, slot), fs::is_full)
             .map_err(StorageError::io("write", &self.path))?;
         self.file
             .sync_data()

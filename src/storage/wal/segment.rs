@@ -134,10 +134,16 @@ pub(crate) fn give_back(dir: &Path, file: &Path, sequence: u64) -> io::Result<bo
         .is_ok_and(|listing| listing.spares.len() < SPARES_MAX.min(listing.segments.len()))
         && !fs::has_other_names(file)?
         && fs::space(dir)?.free / ROOM_FOR_SPARES > bytes;
-    if is_wanted {
-        fs::rename(file, &spare_path(dir, sequence))?;
+    Ok(is_wanted && rename_if_room(file, &spare_path(dir, sequence))?)
+}
+
+/// Renames a file in order to reuse it. Returns false if the disk has no room for the new name. The
+/// caller then removes the file, which makes room.
+pub(super) fn rename_if_room(from: &Path, to: &Path) -> io::Result<bool> {
+    match fs::rename(from, to) {
+        Err(error) if fs::is_full(&error) => Ok(false),
+        renamed => renamed.map(|()| true),
     }
-    Ok(is_wanted)
 }
 
 /// Finds a segment that was given back.

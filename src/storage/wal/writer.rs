@@ -14,7 +14,7 @@ use super::memory::SharedLog;
 use super::record::{LogState, Record, encode, encoded_bytes};
 use super::recovery::RecoveredLog;
 use super::request::{Done, Request};
-use super::segment::{SPARES_MAX, Segment, given_back, spare_path};
+use super::segment::{SPARES_MAX, Segment, given_back, rename_if_room, spare_path};
 use super::{GroupId, LogEntry, LogId, OnDurable, Vote, WalOptions};
 use crate::env::task::{BatchWorker, IDLE_AFTER};
 use crate::env::{fs, time};
@@ -572,10 +572,12 @@ impl Writer {
                 found => found.map_err(StorageError::io("inspect", &segment.path))?,
             };
             let is_sound = segment.generation.sequence > self.renewed_sequence;
-            if self.spares.len() < SPARES_MAX && !is_kept && is_sound {
-                let spare = spare_path(&self.dir, segment.generation.sequence);
-                fs::rename(&segment.path, &spare)
-                    .map_err(StorageError::io("rename", &segment.path))?;
+            let is_wanted = self.spares.len() < SPARES_MAX && !is_kept && is_sound;
+            let spare = spare_path(&self.dir, segment.generation.sequence);
+            if is_wanted
+                && rename_if_room(&segment.path, &spare)
+                    .map_err(StorageError::io("rename", &segment.path))?
+            {
                 self.spares
                     .push((spare, segment.file_bytes.load(Ordering::Relaxed)));
             } else {

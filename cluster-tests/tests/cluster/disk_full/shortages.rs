@@ -112,6 +112,50 @@ async fn a_file_size_limit_and_a_quota_are_full_disks_until_they_are_raised() {
     cluster.finish().await;
 }
 
+/// On ZFS and Btrfs, even a call that makes no file longer needs room.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_goes_on_whichever_step_of_its_log_exceeds_a_quota() {
+    let mut cluster = TestCluster::start_with(ClusterOptions::that_purges_soon(1)).await;
+    let library = mounts::share_library(cluster.dir()).await;
+    let dir = cluster.nodes[0].data_dir.clone();
+    cluster.nodes[0].terminate().await;
+    let (library, share) = (library.display(), dir.display());
+    cluster.nodes[0].start_after(&format!("export LD_PRELOAD={library} SHARE={share}/"));
+    cluster.ready().await;
+
+    let flag = dir.join(".refuse-once");
+    let mut appended = 0;
+    for call in [
+        "write */log/MARKER",
+        "rename */snapshots/building",
+        "rename */log/*.log",
+        "rename */log/spare-*",
+        "rename */log-*.blob",
+        "truncate */log/*.log",
+    ] {
+        phase(call);
+        std::fs::write(&flag, call).unwrap();
+        // Removed data makes the server reuse its segments.
+        eventually("the server has made that call", WITHIN, async || {
+            let _ = append(&cluster, "job/big/log", 3 << 20, "30s").await.done();
+            let remove = ["worker", "rm", "job/big", "--now", "--yes"];
+            let _ = cluster.cli(&remove).await.done();
+            let _ = append(&cluster, "job/small/log", 100, "30s").await.done();
+            appended += 100;
+            check(!flag.exists(), || call.to_owned())
+        })
+        .await;
+    }
+
+    phase("the log is intact after a crash");
+    cluster.nodes[0].kill9();
+    cluster.nodes[0].start();
+    cluster.ready().await;
+    let read = cluster.cli(&["journal", "read", "job/small/log"]).await;
+    assert_eq!(read.done().stdout.as_bytes(), vec![7; appended]);
+    cluster.finish().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rehearsal_that_would_fill_the_disk_is_skipped_and_reported() {
     if !mounts::are_allowed() {
