@@ -8,12 +8,11 @@ use std::{
     time::Duration,
 };
 
-use anyhow::Context as _;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use object_store::{
     GetOptions, GetResult, ListResult, ObjectStore, ObjectStoreExt, RetryConfig,
-    aws::{AmazonS3, Checksum},
+    aws::{AmazonS3, AmazonS3Builder, Checksum},
     list::{PaginatedListOptions, PaginatedListStore},
     path::Path,
 };
@@ -22,7 +21,7 @@ use tokio::sync::Semaphore;
 use super::{
     Address, Hash,
     answers::Archived,
-    refusal::{COLD, Refusal},
+    refusal::{COLD, Refusal, unusable},
     role::Role,
     settings::Settings,
 };
@@ -138,27 +137,20 @@ impl Bucket {
         let timeout = timeout.min(Duration::from_hours(24));
         let builder = settings.builder(timeout)?.with_bucket_name(&address.bucket);
         let mut builder = builder.with_retry(once);
+        let build = |builder: AmazonS3Builder| {
+            let built = builder.build();
+            built.map_err(|error| unusable(error).before(&format!("cannot use {address}")))
+        };
         if !settings.has_keys() {
-            let store = builder
-                .clone()
-                .build()
-                .with_context(|| format!("cannot use {address}"));
-            let role = Role::new(store.map_err(Failure::from)?.credentials().clone());
+            let role = Role::new(build(builder.clone())?.credentials().clone());
             builder = builder.with_credentials(Arc::new(role));
         }
         // A bucket with Object Lock takes no upload without a checksum.
-        let store = builder
-            .clone()
-            .with_checksum_algorithm(Checksum::SHA256)
-            .build();
-        let plain = builder.with_disable_bulk_delete(true).build();
+        let store = build(builder.clone().with_checksum_algorithm(Checksum::SHA256))?;
+        let plain = build(builder.with_disable_bulk_delete(true))?;
         Ok(Self {
-            store: store
-                .with_context(|| format!("cannot use {address}"))
-                .map_err(Failure::from)?,
-            plain: plain
-                .with_context(|| format!("cannot use {address}"))
-                .map_err(Failure::from)?,
+            store,
+            plain,
             lacks_checksums: Arc::default(),
             lacks_bulk_removal: Arc::default(),
             line: Arc::new(Semaphore::new(1)),

@@ -202,6 +202,16 @@ fn meaning(status: u16, code: &str, message: &str) -> (Exit, Option<&'static str
     (Exit::Refused, Some(advice))
 }
 
+/// Why no client could be made for a store.
+pub(super) fn unusable(error: object_store::Error) -> Failure {
+    match causes(&error).iter().find_map(|it| it.downcast_ref()) {
+        // The verifier gives this kind of error when it finds no certificates.
+        Some(rustls::Error::General(why)) => Failure::error(why.clone())
+            .try_next("install the package ca-certificates, or set AWS_CA_BUNDLE to a file with the certificate of the store's CA"),
+        _ => anyhow::Error::from(error).into(),
+    }
+}
+
 fn causes(error: &object_store::Error) -> Vec<&(dyn StdError + 'static)> {
     // The source of an `io::Error` is that of what it wraps, which would be skipped.
     let causes =

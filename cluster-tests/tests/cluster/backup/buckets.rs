@@ -280,6 +280,16 @@ async fn an_error_names_its_own_cause_and_a_self_signed_store_is_accepted() {
     }
     assert_eq!(site.listed("condition").await, ["complete", "verified"]);
 
+    phase("a machine without CA certificates");
+    let _ = list(
+        "SSL_CERT_FILE=/dev/null SSL_CERT_DIR= AWS_CA_BUNDLE= AWS_ENDPOINT_URL=https://127.0.0.1:1",
+    )
+    .await
+    .exits_with(
+        1,
+        &["No CA certificates", "install the package ca-certificates"],
+    );
+
     let new = "openssl req -x509 -newkey rsa:2048 -noenc -keyout tls.key -out tls.crt -subj /CN=localhost";
     for (more, named, other) in [
         ("", "localhost", "127.0.0.1"),
