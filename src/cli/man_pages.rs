@@ -98,7 +98,9 @@ mod tests {
             assert!(!text.contains("EXTRA"), "{text}");
             assert!(!text.contains("demo-worker"), "{text}");
         }
-        assert!(named("dos-cluster.1").unwrap().1.contains("EXIT CODES"));
+        let (_, first) = named("dos-cluster.1").unwrap();
+        assert!(first.contains("EXIT CODES"), "{first}");
+        assert!(first.contains("DOS_CLUSTER_ENDPOINTS"), "{first}");
         for hidden in ["dos-cluster-help.1", "dos-cluster-demo-worker.1"] {
             assert!(named(hidden).is_none(), "{hidden}");
         }
