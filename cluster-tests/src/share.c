@@ -37,7 +37,7 @@ static int is_refused_once(const char *call, const char *path) {
     if (fd < 0) return 0;
     int matches = read(fd, pattern, sizeof pattern - 1) > 0 && !fnmatch(pattern, subject, 0);
     close(fd);
-    return matches && !unlink(flag);
+    return matches && !unlinkat(AT_FDCWD, flag, 0);
 }
 
 static int is_shared_directory(int fd) {
@@ -68,3 +68,5 @@ int ftruncate64(int fd, off64_t length) {
 int rename(const char *from, const char *to) {
     return is_refused_once("rename", from) ? fail(EDQUOT) : renameat(AT_FDCWD, from, AT_FDCWD, to);
 }
+
+int unlink(const char *path) { return is_refused_once("remove", path) ? fail(EDQUOT) : unlinkat(AT_FDCWD, path, 0); }

@@ -26,7 +26,7 @@ use super::types::SnapshotMeta;
 use crate::{
     env::{fs, rng, sync::Mutex},
     pb,
-    storage::{running_reads, state::give_back_segments},
+    storage::{StorageError, running_reads, state::give_back_segments},
 };
 
 const BUILDING: &str = "building";
@@ -334,7 +334,8 @@ impl SnapshotDir {
             // on: were it removed first, a power cut before the rename is durable would leave none.
             remove_dir_all(built);
         } else {
-            fs::with_room(|| fs::rename(built, &path), fs::is_full)?;
+            fs::with_room(|| fs::rename(built, &path), fs::is_full)
+                .map_err(StorageError::io("rename", built))?;
         }
         fs::sync_dir(&self.dir)?; // IMPORTANT: a purge relies on this image
         Ok(SnapshotHandle::new(path))

@@ -8,7 +8,7 @@ use super::GroupId;
 use super::block_buffer::BlockBuffer;
 use super::record::{Generation, LogState, Record, encode};
 use super::segment::{
-    FIRST_RECORD, Segment, encode_header, is_reusable, rename_if_room, segment_path,
+    FIRST_RECORD, Segment, encode_header, is_reusable, remove, rename_if_room, segment_path,
 };
 use crate::env::{fs, rng};
 use crate::storage::{StorageError, crashsafe};
@@ -61,9 +61,7 @@ pub(super) fn begin_segment(
             crashsafe::sync_parent(&path)?;
             file_bytes = bytes;
         } else {
-            // An operator who is short of space may have deleted it.
-            fs::unless_missing(fs::remove_file(&spare))
-                .map_err(StorageError::io("remove", &spare))?;
+            remove(&spare)?;
         }
     }
     let file = open_segment(&path, direct)?;

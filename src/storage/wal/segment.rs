@@ -146,6 +146,13 @@ pub(super) fn rename_if_room(from: &Path, to: &Path) -> io::Result<bool> {
     }
 }
 
+/// Removes a purged segment or a spare, unless an operator who is short of space has done so. On ZFS
+/// and Btrfs, a removal may have to wait for room.
+pub(super) fn remove(path: &Path) -> Result<(), StorageError> {
+    let removed = fs::with_room(|| fs::remove_file(path), fs::is_full);
+    fs::unless_missing(removed).map_err(StorageError::io("remove", path))
+}
+
 /// Finds a segment that was given back.
 pub(super) fn given_back(dir: &Path) -> Result<Option<(PathBuf, u64)>, StorageError> {
     let Some(path) = list(dir)?.spares.pop() else {

@@ -14,7 +14,7 @@ use super::memory::SharedLog;
 use super::record::{LogState, Record, encode, encoded_bytes};
 use super::recovery::RecoveredLog;
 use super::request::{Done, Request};
-use super::segment::{SPARES_MAX, Segment, given_back, rename_if_room, spare_path};
+use super::segment::{SPARES_MAX, Segment, given_back, remove, rename_if_room, spare_path};
 use super::{GroupId, LogEntry, LogId, OnDurable, Vote, WalOptions};
 use crate::env::task::{BatchWorker, IDLE_AFTER};
 use crate::env::{fs, time};
@@ -581,8 +581,7 @@ impl Writer {
                 self.spares
                     .push((spare, segment.file_bytes.load(Ordering::Relaxed)));
             } else {
-                fs::remove_file(&segment.path)
-                    .map_err(StorageError::io("remove", &segment.path))?;
+                remove(&segment.path)?;
             }
         }
         if changed {

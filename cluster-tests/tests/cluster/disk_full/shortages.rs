@@ -125,21 +125,24 @@ async fn a_server_goes_on_whichever_step_of_its_log_exceeds_a_quota() {
 
     let flag = dir.join(".refuse-once");
     let mut appended = 0;
-    for call in [
-        "write */log/MARKER",
-        "rename */snapshots/building",
-        "rename */log/*.log",
-        "rename */log/spare-*",
-        "rename */log-*.blob",
-        "truncate */log/*.log",
+    // The server reuses only those segments whose data was removed.
+    for (call, removes_data) in [
+        ("write */log/MARKER", false),
+        ("remove */log/*.log", false),
+        ("rename */snapshots/building", false),
+        ("rename */log/*.log", true),
+        ("rename */log/spare-*", true),
+        ("rename */log-*.blob", true),
+        ("truncate */log/*.log", true),
     ] {
         phase(call);
         std::fs::write(&flag, call).unwrap();
-        // Removed data makes the server reuse its segments.
         eventually("the server has made that call", WITHIN, async || {
             let _ = append(&cluster, "job/big/log", 3 << 20, "30s").await.done();
-            let remove = ["worker", "rm", "job/big", "--now", "--yes"];
-            let _ = cluster.cli(&remove).await.done();
+            if removes_data {
+                let remove = ["worker", "rm", "job/big", "--now", "--yes"];
+                let _ = cluster.cli(&remove).await.done();
+            }
             let _ = append(&cluster, "job/small/log", 100, "30s").await.done();
             appended += 100;
             check(!flag.exists(), || call.to_owned())
