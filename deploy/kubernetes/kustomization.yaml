@@ -6,7 +6,7 @@ images:
   # Built from deploy/Containerfile, and pushed to your registry.
   - name: dos-cluster
     newName: registry.example/dos-cluster
-    newTag: 0.7.0
+    newTag: 0.8.0
 resources:
   - namespace.yaml
   - servers.yaml

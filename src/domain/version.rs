@@ -60,8 +60,14 @@ impl ClusterVersion {
     pub(crate) const HASHED_CHANGES: Self = Self(18);
     /// The servers list what has happened, and keep what hosts say of themselves.
     pub(crate) const EVENTS: Self = Self(18);
+    /// The servers record each worker's kind, and only members take part in a job's rollbacks.
+    pub(crate) const KINDS: Self = Self(19);
+    /// The servers record what an operator has chosen, and a live writer is fenced only with consent.
+    pub(crate) const CHOICES: Self = Self::KINDS;
+    /// The servers notice a job that makes no progress, and merge repeated events.
+    pub(crate) const PROGRESS: Self = Self::KINDS;
     /// The newest that this program knows.
-    pub const NEWEST: Self = Self::CONSENT;
+    pub const NEWEST: Self = Self::KINDS;
 }
 
 impl Default for ClusterVersion {

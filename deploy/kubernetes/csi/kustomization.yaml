@@ -5,7 +5,7 @@ images:
   # The same image as the servers'.
   - name: dos-cluster
     newName: registry.example/dos-cluster
-    newTag: 0.7.0
+    newTag: 0.8.0
 resources:
   - class.yaml
   - rbac.yaml
