@@ -35,11 +35,7 @@ impl Appends {
             payload: vec![7; payload_bytes].into(),
         };
         let worker = "job/worker".parse().unwrap();
-        appends.apply(&Command::OpenWorker(OpenWorker {
-            worker,
-            epoch: None,
-            at_unix_ms: 1,
-        }));
+        appends.apply(&Command::OpenWorker(OpenWorker::new(worker, None, 1)));
         for number in 0..journals {
             appends.apply(&Command::OpenJournal(OpenJournal {
                 journal: format!("job/worker/j{number}").parse().unwrap(),

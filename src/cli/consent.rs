@@ -58,6 +58,10 @@ pub(super) async fn ask_if_needed<T>(
                 let question = format!("Kill the program of {worker} on {}", plain(host));
                 (&mut given.fence_primary, question, worker.to_string())
             }
+            Some(Rejected::WriterIsAlive { worker, kind }) => {
+                let question = format!("Fence {worker}, which is {kind} and is running");
+                (&mut given.fence_primary, question, worker.to_string())
+            }
             _ => return Ok(Err(error)),
         };
         context

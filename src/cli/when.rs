@@ -289,7 +289,7 @@ impl At {
         let (point, when) = match at.unwrap_or(Self::Point(RestorePoint::Latest)) {
             Self::Either(point @ RestorePoint::Checkpoint(id), when) => {
                 let stat = client.stat_worker(worker).await;
-                if !matches!(stat, Ok(Some(stat)) if stat.lease.is_some()) {
+                if !matches!(stat, Ok(Some(stat)) if stat.is_program()) {
                     return Ok((point, None));
                 }
                 let listed =

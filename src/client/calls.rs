@@ -13,7 +13,7 @@ use crate::{
     domain::wire::Field,
     domain::{
         Addresses, CheckpointId, Epoch, JobName, JournalName, JournalRef, Offset, Rejected,
-        RestorePoint, Retention, TakenOver, WorkerRef,
+        RestorePoint, Retention, TakenOver, WorkerKind, WorkerRef, limits::WRITER_WATCH_MAX,
     },
     env::time::{self, Instant},
     pb::{
@@ -87,6 +87,41 @@ impl TakeoverOptions {
     }
 }
 
+/// Options of [`Client::open_worker_with`].
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct OpenOptions {
+    /// Refuse the open unless this is the current epoch.
+    pub epoch: Option<Epoch>,
+    /// What the caller is. `None`: a new worker is a member of its job, and a known one stays what it is.
+    pub kind: Option<WorkerKind>,
+    /// The journal that a plain writer is about to open. If that is a new journal of a member, the job's rollbacks leave it alone.
+    pub journal: Option<JournalName>,
+    /// Bring the worker back if an operator has removed it.
+    pub revive: bool,
+}
+
+impl OpenOptions {
+    /// For a plain writer of this journal, such as a producer. It holds up no recovery line.
+    #[must_use]
+    pub fn plain_writer(journal: &JournalRef) -> Self {
+        Self {
+            kind: Some(WorkerKind::Writer),
+            journal: Some(journal.journal.clone()),
+            ..Self::default()
+        }
+    }
+
+    /// Brings a removed worker back, and creates none.
+    #[must_use]
+    pub fn reviving() -> Self {
+        Self {
+            revive: true,
+            ..Self::default()
+        }
+    }
+}
+
 /// Options of [`Client::remove_worker`].
 #[derive(Debug, Clone)]
 #[non_exhaustive]
@@ -111,21 +146,57 @@ impl RemoveOptions {
     }
 }
 
+/// Pauses, and returns true, if a refusal for a live writer may end by itself. A gateway keeps the
+/// streams of a Wallaroo worker open for ten seconds after the worker's host has vanished.
+pub(super) async fn awaits_gateway(error: &ClientError, since: Instant) -> bool {
+    const GATEWAY_NOTICES_WITHIN: Duration = Duration::from_secs(12);
+    let may_end = matches!(
+        error.rejected(),
+        Some(Rejected::WriterIsAlive {
+            kind: WorkerKind::Wallaroo,
+            ..
+        })
+    ) && since.elapsed() < GATEWAY_NOTICES_WITHIN;
+    if may_end {
+        time::sleep(RENEW_EVERY).await;
+    }
+    may_end
+}
+
 impl Client {
     /// Registers a worker, or attaches to it; returns its epoch, and whether it is new, or back after it was removed.
     /// `epoch` is the one that the caller already holds: the call is refused unless it is still current. Safe to repeat.
     ///
     /// # Errors
-    /// `Rejected` with `EpochFenced` when the worker was taken over; or as any call.
+    /// `Rejected` with `EpochFenced` when the worker was taken over, or with `WorkerRemoved`; or as any call.
     pub async fn open_worker(
         &self,
         worker: &WorkerRef,
         epoch: Option<Epoch>,
     ) -> Result<(Epoch, bool), ClientError> {
+        let options = OpenOptions {
+            epoch,
+            ..OpenOptions::default()
+        };
+        self.open_worker_with(worker, options).await
+    }
+
+    /// The same for a caller that says what it is.
+    ///
+    /// # Errors
+    /// `Rejected` with `WrongWorkerKind`; or as [`Client::open_worker`].
+    pub async fn open_worker_with(
+        &self,
+        worker: &WorkerRef,
+        options: OpenOptions,
+    ) -> Result<(Epoch, bool), ClientError> {
         let open = pb::OpenWorker {
             worker: worker.to_pb(),
-            epoch: epoch.to_pb(),
+            epoch: options.epoch.to_pb(),
             at_unix_ms: time::unix_millis(),
+            kind: options.kind.to_pb(),
+            journal: options.journal.to_pb(),
+            revive: options.revive,
         };
         let plan = self.plan(format!("open worker {worker}"), true);
         let (opened, _) = unary!(self, plan, WorkersClient.open(open))?;
@@ -159,7 +230,7 @@ impl Client {
     /// Takes a worker over like [`Client::takeover`], with a consent, or with the new incarnation's addresses.
     ///
     /// If a worker of `run` has a primary, this first watches its lease. A silent primary whose lease expires within 40 s
-    /// is fenced without consent.
+    /// is fenced without consent. Any other worker is fenced without consent unless the servers hear from its append streams.
     ///
     /// # Errors
     /// As [`Client::takeover`].
@@ -179,8 +250,12 @@ impl Client {
             consent: Some(options.consent.into()),
         };
         let (mut first_revision, mut silence) = (None, Duration::ZERO);
+        let began = Instant::now();
         loop {
-            let plan = self.plan(what.clone(), options.expected_epoch.is_some());
+            let mut plan = self.plan(what.clone(), options.expected_epoch.is_some());
+            if !options.consent.fence_primary {
+                plan.attempt_timeout += WRITER_WATCH_MAX;
+            }
             let request = takeover.clone();
             let error = match unary!(self, plan, WorkersClient.takeover(request)) {
                 Ok((taken, node)) => {
@@ -188,6 +263,9 @@ impl Client {
                 }
                 Err(error) => error,
             };
+            if awaits_gateway(&error, began).await {
+                continue;
+            }
             let Some(Rejected::ProgramRuns {
                 revision,
                 remaining_ms,

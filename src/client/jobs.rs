@@ -3,16 +3,17 @@
 use super::{
     Client, ClientError, Consent, Effect, Floor, TakeoverOptions,
     call::{NodeCall, stub},
-    calls::{bad_answer, unary},
+    calls::{awaits_gateway, bad_answer, unary},
 };
 use crate::{
     codec::wire::{checkpoint_id_from_pb, checkpoint_id_to_pb},
+    domain::limits::WRITER_WATCH_MAX,
     domain::wire::Field,
     domain::{
         CheckpointId, ClusterVersion, Epoch, JobName, Rejected, RestorePoint, TakenOver,
         WorkerName, WorkerRef,
     },
-    env::rng,
+    env::{rng, time},
     pb::{self, change_job::Step, jobs_client::JobsClient},
 };
 
@@ -37,6 +38,8 @@ pub struct RollbackOptions {
     pub dry_run: bool,
     /// Who rolls the job back, as free text. The fenced workers are told.
     pub by: String,
+    /// Refuse the rollback if one of its workers is alive, for a caller that will replace them all.
+    pub(crate) spares_live_workers: bool,
 }
 
 impl Client {
@@ -69,6 +72,7 @@ impl Client {
             target: Some(target),
             by: options.by.clone(),
             dry_run,
+            spares_live_workers: options.spares_live_workers,
         };
         let planned = self.send_rollback(request(target.clone(), true)).await?;
         if options.dry_run || planned.is_done {
@@ -98,8 +102,18 @@ impl Client {
         &self,
         request: pb::RollBackRequest,
     ) -> Result<pb::RollBackResponse, ClientError> {
-        let plan = self.plan(format!("roll back job {}", request.job), true);
-        Ok(unary!(self, plan, JobsClient.roll_back(request))?.0)
+        let began = time::Instant::now();
+        loop {
+            let mut plan = self.plan(format!("roll back job {}", request.job), true);
+            if request.spares_live_workers {
+                plan.attempt_timeout += WRITER_WATCH_MAX;
+            }
+            let request = request.clone();
+            match unary!(self, plan, JobsClient.roll_back(request)) {
+                Err(error) if awaits_gateway(&error, began).await => {}
+                answer => return Ok(answer?.0),
+            }
+        }
     }
 
     /// Returns a job's savepoints and its last rollback.
@@ -223,6 +237,18 @@ impl Client {
         }
         let mut request = change(job, 0, Step::Stopped(is));
         request.by = by.into();
+        self.change_job(&what, request).await.map(drop)
+    }
+
+    /// Registers all members of a job, or none. Refuses a job that has other members.
+    pub(super) async fn declare_members(
+        &self,
+        job: &JobName,
+        members: impl Iterator<Item = &WorkerName>,
+    ) -> Result<(), ClientError> {
+        let names = members.map(WorkerName::to_string).collect();
+        let request = change(job, 0, Step::Members(pb::MemberNames { names }));
+        let what = format!("resume job {job}");
         self.change_job(&what, request).await.map(drop)
     }
 

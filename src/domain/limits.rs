@@ -30,6 +30,8 @@ pub(crate) const PADDING_BYTES_MIN: u64 = 24;
 pub(crate) const CHECKPOINTS_PER_WORKER_MAX: usize = 1024;
 /// Most workers that one rejection names: it travels in the header of an answer.
 pub(crate) const LATE_WORKERS_NAMED_MAX: usize = 16;
+/// How long a server watches a worker's open writers at most, before it lets a takeover without consent fence them.
+pub(crate) const WRITER_WATCH_MAX: std::time::Duration = std::time::Duration::from_secs(6);
 /// Most append streams open at one node: several for each worker, since all may write through the same one.
 pub(crate) const APPEND_STREAMS_MAX: usize = 4 * WORKERS_MAX;
 /// Most watches of endpoints at one node: one for each worker.

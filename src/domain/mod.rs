@@ -17,6 +17,7 @@ pub(crate) mod text;
 pub(crate) mod token;
 pub(crate) mod version;
 pub(crate) mod wire;
+mod worker_kind;
 
 pub use checkpoint::CheckpointId;
 pub use cursor::{Cursor, CursorError};
@@ -33,3 +34,4 @@ pub(crate) use size::ByteSize;
 pub use takeover::{Consent, RestorePoint, TakenOver, TakeoverInfo};
 pub use token::{Epoch, FencingToken, Writer};
 pub(crate) use version::ClusterVersion;
+pub use worker_kind::WorkerKind;

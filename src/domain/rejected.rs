@@ -3,7 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use super::{
-    CheckpointId, JournalKind, TakeoverInfo,
+    CheckpointId, JournalKind, TakeoverInfo, WorkerKind,
     ids::{JobName, JournalId, JournalRef, NodeId, WorkerName, WorkerRef},
     offset::Offset,
     token::{Epoch, FencingToken, Writer},
@@ -329,6 +329,38 @@ pub enum Rejected {
         revision: u64,
         /// How much of the lease is left, by the servers' clocks.
         remaining_ms: u64,
+    },
+    /// A takeover of another worker than a program lacks [`Consent::fence_primary`](super::Consent::fence_primary).
+    #[error(
+        "worker {worker} is {kind}, and is running: a takeover would fence it for good. \
+         `dos-cluster restore --copy` gives its files and leaves it running. To replace it, end it \
+         first, or give --yes, or `consent.fence_primary` in a program"
+    )]
+    WriterIsAlive {
+        /// The worker.
+        worker: WorkerRef,
+        /// Its kind.
+        kind: WorkerKind,
+    },
+    /// The command is for another kind of worker.
+    #[error("worker {worker} is {kind}: {advice}")]
+    WrongWorkerKind {
+        /// The worker.
+        worker: WorkerRef,
+        /// Its kind.
+        kind: WorkerKind,
+        /// What to do instead, for people.
+        advice: String,
+    },
+    /// An operator has removed the worker or its job.
+    #[error(
+        "worker {worker} was removed, and a restart does not undo that. `dos-cluster worker open \
+         {worker} --revive` brings it back with its data. To start from scratch instead, delete \
+         the data with `dos-cluster worker rm {worker} --now`"
+    )]
+    WorkerRemoved {
+        /// The worker.
+        worker: WorkerRef,
     },
     /// The job has a recovery line, but this worker has no part in it.
     #[error(

@@ -35,7 +35,7 @@ pub struct Consent {
     pub discard: bool,
     /// Go back to a checkpoint without some of the workers that it consists of.
     pub alone: bool,
-    /// Fence the primary of a worker of `run`. If that is alive, its program is killed.
+    /// Fence the worker's present instance although it is alive. Under `run`, that kills the program.
     pub fence_primary: bool,
 }
 

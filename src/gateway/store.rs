@@ -2,9 +2,12 @@
 
 use super::budget::WINDOW_BYTES;
 use crate::{
-    client::{AppendOptions, AppendStream, Client, ClientError, Floor},
+    client::{AppendOptions, AppendStream, Client, ClientError, Floor, OpenOptions},
     codec::wire::worker_to_pb,
-    domain::{JobName, JournalRef, Offset, WorkerRef, Writer, legacy::kind_by_name},
+    domain::{
+        JobName, JournalRef, Offset, WorkerKind, WorkerRef, Writer,
+        legacy::{LegacyName, kind_by_name},
+    },
     pb,
 };
 
@@ -107,14 +110,22 @@ pub(super) async fn open(
     seen: Seen,
     window_bytes: usize,
 ) -> Result<AppendStream, ClientError> {
-    let (epoch, _) = client.open_worker(&journal.owner, None).await?;
+    // The protocol does not say who connects. A client that writes other files is no worker of Wallaroo.
+    let kind = kind_by_name(journal.journal.as_str());
+    let open = match LegacyName::of(journal.journal.as_str(), kind) {
+        Some(_) => OpenOptions {
+            kind: Some(WorkerKind::Wallaroo),
+            ..OpenOptions::default()
+        },
+        None => OpenOptions::plain_writer(journal),
+    };
+    let (epoch, _) = client.open_worker_with(&journal.owner, open).await?;
     let options = AppendOptions {
         window_bytes,
         // If the cluster is away, the worker has to wait, but it keeps its connection.
         give_up_after: None,
         over: Some(seen.writer),
     };
-    let kind = kind_by_name(journal.journal.as_str());
     let expected = Some(Offset(seen.tail));
     AppendStream::open(client, journal, kind, epoch, expected, options).await
 }

@@ -16,8 +16,8 @@ use std::{io, path::Path};
 
 use super::{MirrorOptions, MirrorSettings, fault::MirrorError};
 use crate::{
-    client::{Client, ClientError, Effect, Floor, Tried, small_file},
-    domain::{Epoch, Rejected, WorkerRef, takeover::FIRST_OPEN},
+    client::{Client, ClientError, Effect, Floor, OpenOptions, Tried, small_file},
+    domain::{Epoch, Rejected, WorkerKind, WorkerRef, takeover::FIRST_OPEN},
     env::{fs, task},
 };
 
@@ -80,9 +80,12 @@ pub(super) async fn open_worker(
         .as_ref()
         .or(earlier.as_ref())
         .filter(|_| !options.adopt);
-    let opened = client
-        .open_worker(&options.worker, held.map(|held| held.epoch))
-        .await;
+    let open = OpenOptions {
+        epoch: held.map(|held| held.epoch),
+        kind: Some(WorkerKind::Mirror),
+        ..OpenOptions::default()
+    };
+    let opened = client.open_worker_with(&options.worker, open).await;
     let current = match &opened {
         Ok((epoch, _)) => Some(*epoch),
         Err(error) => match error.rejected() {

@@ -31,10 +31,7 @@ impl Bench {
         assert_ne!(self.state.counters.hash, before.counters.hash);
         for job in self.state.jobs.values() {
             let workers = job.workers.values().map(|id| &self.state.workers[id]);
-            let mut anew = JobCheckpoints::of(workers.clone());
-            for worker in workers.filter(|worker| self.state.leases.contains_key(&worker.id)) {
-                anew.exempt(worker);
-            }
+            let mut anew = JobCheckpoints::of(workers);
             anew.recorded = job.checkpoints.recorded;
             assert_eq!(job.checkpoints, anew, "{command:?}");
         }
@@ -116,11 +113,11 @@ impl Bench {
 }
 
 pub(in crate::rules) fn open_worker(worker: &str, epoch: Option<u64>) -> Command {
-    Command::OpenWorker(OpenWorker {
-        worker: worker.parse().unwrap(),
-        epoch: epoch.map(Epoch),
-        at_unix_ms: 1000,
-    })
+    Command::OpenWorker(OpenWorker::new(
+        worker.parse().unwrap(),
+        epoch.map(Epoch),
+        1000,
+    ))
 }
 
 pub(in crate::rules) fn open_journal(journal: &str, epoch: u64, expected: Option<u64>) -> Command {

@@ -16,6 +16,8 @@ pub struct Checkpoint {
     pub offsets: BTreeMap<JournalId, Offset>,
     /// It does not need the bytes of these raw journals before these offsets.
     pub released: BTreeMap<JournalId, Offset>,
+    /// The ends that the journals had which it does not cover. A rollback to it keeps those bytes, which are older.
+    pub left_out: BTreeMap<JournalId, Offset>,
     /// The log index that committed it: any member that has applied this index can serve the checkpoint.
     pub log_index: u64,
     /// The proposer's wall clock, in milliseconds since 1970: for people, and for the job's [`Retention`](crate::domain::Retention).
@@ -29,6 +31,13 @@ impl Checkpoint {
     #[must_use]
     pub fn covered(&self, journal: JournalId) -> Offset {
         self.offsets.get(&journal).copied().unwrap_or_default()
+    }
+
+    /// Where a rollback to it cuts a journal.
+    #[must_use]
+    pub fn cut_at(&self, journal: JournalId) -> Offset {
+        let left_out = self.left_out.get(&journal).copied();
+        left_out.unwrap_or_else(|| self.covered(journal))
     }
 
     /// The beginning of the bytes that it needs of a journal.

@@ -3,7 +3,7 @@
 //! No server's clock decides about it. A holder counts from the moment that it sent a renewal; a successor waits until it has seen
 //! one [`Lease::revision`] for longer than [`Runner::lease_ms`].
 
-use super::{State, Worker};
+use super::State;
 use crate::{
     domain::{
         Epoch, WorkerId,
@@ -236,60 +236,11 @@ impl State {
         self.leases.get(&worker)
     }
 
-    /// Why a call must not propose this command: it is meant for other workers, and would destroy the files of one of `run`.
-    ///
-    /// This is no [`Rejected`](crate::domain::Rejected), because all releases must apply a command alike, and because a host of an earlier
-    /// release would upload its files after a rejected fold.
-    pub(crate) fn harm_to_run(&self, command: &super::Command) -> Option<String> {
-        use super::Command;
-        use crate::domain::{RestorePoint, journal::VOLUME_JOURNAL};
-        const NEVER_CUT: &str = "a worker of `dos-cluster run` is never truncated; `restore --copy --at` gives its earlier files, and `worker rewind` restarts the program on them";
-        const ONE_JOURNAL: &str = "a worker of `dos-cluster run` has no other journal than its own; choose another worker";
-        const SERVERS_FOLD: &str =
-            "only the servers compact the journal of a worker of `dos-cluster run`";
-        let is_of_run = |name| {
-            self.worker(name)
-                .is_ok_and(|it| self.leases.contains_key(&it.id))
-        };
-        match command {
-            Command::DeleteJournal(super::DeleteJournal { journal, .. })
-            | Command::PruneJournal(super::PruneJournal { journal, .. })
-                if journal.journal.as_str() == VOLUME_JOURNAL && is_of_run(&journal.owner) =>
-            {
-                Some(format!(
-                    "the journal holds all files of a worker of `dos-cluster run`. To free space, \
-                     remove files in the mount or lower `job set --keep-bytes`; `worker rm {}` \
-                     removes the worker",
-                    journal.owner
-                ))
-            }
-            Command::Takeover(it) if it.point != RestorePoint::Latest && is_of_run(&it.worker) => {
-                Some(NEVER_CUT.into())
-            }
-            Command::OpenJournal(it)
-                if it.journal.journal.as_str() != VOLUME_JOURNAL
-                    && is_of_run(&it.journal.owner) =>
-            {
-                Some(ONE_JOURNAL.into())
-            }
-            Command::FoldJournal(it)
-                if self.journal(&it.journal).is_ok_and(|it| self.is_volume(it)) =>
-            {
-                Some(SERVERS_FOLD.into())
-            }
-            _ => None,
-        }
-    }
-
-    /// Whether the job's recovery line waits for a worker. Those of `run` make no checkpoints.
-    pub(crate) fn line_waits_for(&self, worker: &Worker) -> bool {
-        worker.is_in_roster() && !self.leases.contains_key(&worker.id)
-    }
-
     pub(crate) fn put_lease(&mut self, worker: WorkerId, lease: Lease) {
         if self.leases.insert(worker, lease).is_none() {
             let (worker, of_job) = self.checkpoints_mut(worker);
             of_job.exempt(worker);
+            worker.kind = crate::domain::WorkerKind::Program;
         }
     }
 }

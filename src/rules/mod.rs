@@ -16,6 +16,7 @@ pub(crate) mod history;
 pub(crate) mod job;
 pub(crate) mod journal;
 pub(crate) mod key;
+pub(crate) mod kinds;
 pub(crate) mod lease;
 pub(crate) mod legacy;
 pub(crate) mod member;

@@ -27,18 +27,25 @@ pub struct JobCheckpoints {
     holders: BTreeMap<CheckpointId, usize>,
     /// The checkpoints that all workers have.
     shared: BTreeSet<CheckpointId>,
-    /// The workers with a lease, which do not count.
+    /// The workers that are no members, and so do not count.
     exempt: BTreeSet<WorkerId>,
     /// The newest checkpoint that an [earlier roster](super::job::Roster) has completed.
     pub(super) recorded: Option<CheckpointId>,
 }
 
 impl JobCheckpoints {
-    /// Collects the checkpoints of those workers of a job that are in its roster.
+    /// Collects the checkpoints of those members of a job that are in its roster.
     pub(super) fn of<'a>(workers: impl Iterator<Item = &'a Worker>) -> Self {
         let mut all = Self::default();
         let mut made = Vec::new();
-        for worker in workers.filter(|worker| worker.is_in_roster()) {
+        for worker in workers {
+            if !worker.kind.is_member() {
+                all.exempt.insert(worker.id);
+                continue;
+            }
+            if !worker.is_in_roster() {
+                continue;
+            }
             all.workers += 1;
             for checkpoint in worker.checkpoints.values() {
                 made.push((checkpoint.id, checkpoint.at_unix_ms, worker.id));
@@ -56,12 +63,28 @@ impl JobCheckpoints {
         self.shared = shared.map(|(id, _)| *id).collect();
     }
 
-    /// Leaves a worker out for good.
+    /// Leaves out a worker that is no member any more.
     pub(super) fn exempt(&mut self, worker: &Worker) {
         if worker.is_in_roster() {
             self.remove_worker(worker);
         }
         self.exempt.insert(worker.id);
+    }
+
+    /// Counts a worker that has become a member.
+    pub(super) fn include(&mut self, worker: &Worker) {
+        if self.exempt.remove(&worker.id) && worker.is_in_roster() {
+            self.add_worker(worker);
+        }
+    }
+
+    /// Begins to follow a worker that is new to the state.
+    pub(super) fn register(&mut self, worker: &Worker) {
+        if !worker.kind.is_member() {
+            self.exempt.insert(worker.id);
+        } else if worker.is_in_roster() {
+            self.add_worker(worker);
+        }
     }
 
     /// Forgets a worker whose record is gone.

@@ -210,14 +210,8 @@ fn commit() -> impl Strategy<Value = CommitCheckpoint> {
 /// Any command.
 #[expect(clippy::too_many_lines, reason = "one arm per command")]
 pub(in crate::rules) fn command() -> impl Strategy<Value = Command> {
-    let open_worker =
-        (worker(), option::of(epoch()), number()).prop_map(|(worker, epoch, at_unix_ms)| {
-            OpenWorker {
-                worker,
-                epoch,
-                at_unix_ms,
-            }
-        });
+    let open_worker = (worker(), option::of(epoch()), number())
+        .prop_map(|(worker, epoch, at_unix_ms)| OpenWorker::new(worker, epoch, at_unix_ms));
     let expected_writer = option::of(number().prop_map(Writer));
     let writer = (expected_writer, number());
     let open_journal = (journal(), kind(), epoch(), option::of(offset()), writer).prop_map(
@@ -467,6 +461,16 @@ fn rejected_by_job() -> impl Strategy<Value = Rejected> {
                 revision: one,
                 remaining_ms: two,
             },
+            Rejected::WriterIsAlive {
+                worker: worker(),
+                kind: crate::domain::WorkerKind::Mirror,
+            },
+            Rejected::WrongWorkerKind {
+                worker: worker(),
+                kind: crate::domain::WorkerKind::Wallaroo,
+                advice: "a".into(),
+            },
+            Rejected::WorkerRemoved { worker: worker() },
             Rejected::NotInLine { worker: worker() },
             Rejected::OfRemovedJob { worker: worker() },
             Rejected::CheckpointBeforeLine {

@@ -1,16 +1,17 @@
 //! One worker: its epoch, its journals, its checkpoints.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::checkpoint::Checkpoint;
 use crate::{
     domain::{
-        CheckpointId, TakeoverInfo,
+        CheckpointId, TakeoverInfo, WorkerKind,
         endpoint::Endpoint,
         ids::{JournalId, JournalName, WorkerId, WorkerRef},
         rejected::Rejected,
         token::Epoch,
     },
+    pb::KindSource,
     planted::{self, Bug},
 };
 
@@ -33,13 +34,61 @@ pub struct Worker {
     pub checkpoints: BTreeMap<CheckpointId, Checkpoint>,
     /// When it was retired, in milliseconds since 1970. Its bytes are still there, but its job does not wait for it any more.
     pub retired_at_unix_ms: Option<u64>,
+    /// `worker rm` or `job rm` has retired it, so only an explicit request brings it back.
+    pub is_removed_by_operator: bool,
+    /// What writes it. [`kinds`](super::kinds) says what follows from that.
+    pub kind: WorkerKind,
+    /// How the servers have learnt the kind.
+    pub kind_source: KindSource,
+    /// The journals of a member that a plain writer has created. A rollback leaves them alone, unless its checkpoint covers them.
+    pub guest_journals: BTreeSet<JournalName>,
 }
 
 impl Worker {
-    /// Whether the job's recovery line waits for it.
+    /// A worker without data, whose kind is not recorded yet.
+    #[must_use]
+    pub fn new(id: WorkerId, name: WorkerRef, epoch: Epoch, succession: TakeoverInfo) -> Self {
+        Self {
+            id,
+            name,
+            epoch,
+            succession,
+            endpoint: None,
+            journals: BTreeMap::new(),
+            checkpoints: BTreeMap::new(),
+            retired_at_unix_ms: None,
+            is_removed_by_operator: false,
+            kind: WorkerKind::Member,
+            kind_source: KindSource::Unspecified,
+            guest_journals: BTreeSet::new(),
+        }
+    }
+
+    /// Whether it belongs to its job, which it does until it is retired.
     #[must_use]
     pub fn is_in_roster(&self) -> bool {
         self.retired_at_unix_ms.is_none()
+    }
+
+    /// Whether it is a worker of `run`.
+    #[must_use]
+    pub fn is_program(&self) -> bool {
+        self.kind == WorkerKind::Program
+    }
+
+    /// Undoes its retirement.
+    pub(super) fn unretire(&mut self) {
+        (self.retired_at_unix_ms, self.is_removed_by_operator) = (None, false);
+    }
+
+    /// Refuses a worker that an operator has removed.
+    pub(super) fn check_not_removed(&self) -> Result<(), Rejected> {
+        match self.is_removed_by_operator {
+            true => Err(Rejected::WorkerRemoved {
+                worker: self.name.clone(),
+            }),
+            false => Ok(()),
+        }
     }
 
     /// Refuses every epoch but the current one.

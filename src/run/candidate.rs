@@ -14,10 +14,10 @@ use super::{
 };
 use crate::{
     client::{
-        ClientError,
+        ClientError, Effect, OpenOptions,
         lease::{Claim, HolderSilence, RENEW_EVERY, WorkerWatch},
     },
-    domain::Epoch,
+    domain::{Epoch, Rejected},
     env::time::uptime,
     pb::{self, change_lease::Action},
     quote::argument,
@@ -165,13 +165,24 @@ impl<'a> Candidate<'a> {
         }
     }
 
-    /// Brings back a worker that was removed before this process began. A later removal keeps it from taking over.
+    /// Refuses a removed worker. Only a pod brings one back: its volume was made for that worker after the removal.
     async fn revive(&mut self, stat: &pb::WorkerStat) -> Result<(), ClientError> {
         if stat.retired_at_unix_ms.is_none() || self.has_revived {
             return Ok(());
         }
         let Host { client, worker, .. } = self.host;
-        match client.open_worker(worker, Some(Epoch(stat.epoch))).await {
+        if !self.is_for_pods {
+            let worker = worker.clone();
+            return Err(ClientError::Rejected {
+                rejected: Box::new(Rejected::WorkerRemoved { worker }),
+                effect: Effect::None,
+            });
+        }
+        let options = OpenOptions {
+            epoch: Some(Epoch(stat.epoch)),
+            ..OpenOptions::reviving()
+        };
+        match client.open_worker_with(worker, options).await {
             Ok(_) => self.host.note(format!(
                 "worker {worker} was removed, and this host is bringing it back"
             )),

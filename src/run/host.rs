@@ -59,10 +59,11 @@ impl Host {
         stat: Option<pb::WorkerStat>,
     ) -> Result<Option<pb::WorkerStat>, ClientError> {
         match stat {
-            Some(stat) if stat.lease.is_none() && stat.journals > 0 => Err(self.refuse(
-                "a worker of that name exists, but was not made by `run`; choose another name. \
-                 To reuse the existing worker's files, restore them and use --import",
-            )),
+            Some(stat) if !stat.is_program() && stat.journals > 0 => Err(self.refuse(format!(
+                "a worker of that name exists, but was not made by `run`: it is {}. Choose another \
+                 name. To reuse the existing worker's files, restore them and use --import",
+                stat.worker_kind()
+            ))),
             stat => Ok(stat),
         }
     }

@@ -272,11 +272,7 @@ async fn a_node_that_throws_its_state_away_gets_it_from_the_others_and_votes_as_
 fn make_its_state_differ(node: &TestNode) {
     let store = state::open(&node.data_dir.join("state"), 8 << 20).unwrap();
     let (mut state, mut changes) = (store.load().unwrap(), Vec::new());
-    let command = Command::OpenWorker(OpenWorker {
-        worker: "job/ghost".parse().unwrap(),
-        epoch: None,
-        at_unix_ms: 1,
-    });
+    let command = Command::OpenWorker(OpenWorker::new("job/ghost".parse().unwrap(), None, 1));
     state.execute(1, 7, &command, &mut changes).unwrap();
     let applied = store.applied().unwrap().unwrap();
     let batch = StateBatch::of(&state, changes, applied);

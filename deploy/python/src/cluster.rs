@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use dos_cluster::{
-    client::{self, AppendOptions, AppendStream, Client, ClientOptions, Consumer},
+    client::{self, AppendOptions, AppendStream, Client, ClientOptions, Consumer, OpenOptions},
     domain::{Cursor, JournalKind, JournalRef, WorkerName},
 };
 use pyo3::{prelude::*, types::PyTuple};
@@ -62,8 +62,8 @@ impl Cluster {
     fn opening(&self, journal: JournalRef) -> PyResult<Call<Journal>> {
         let client = self.client.get()?;
         Ok(change(async move {
-            client.refuse_uncovered(&journal).await?;
-            let (epoch, _) = client.open_worker(&journal.owner, None).await?;
+            let as_writer = OpenOptions::plain_writer(&journal);
+            let (epoch, _) = client.open_worker_with(&journal.owner, as_writer).await?;
             let options = AppendOptions {
                 give_up_after: None,
                 ..AppendOptions::of(&client)

@@ -159,7 +159,7 @@ async fn resolve(
         return Ok(resolved);
     };
     // The restore has better words for an unknown worker.
-    if !matches!(client.stat_worker(worker).await, Ok(Some(it)) if it.lease.is_none()) {
+    if !matches!(client.stat_worker(worker).await, Ok(Some(it)) if !it.is_program()) {
         return Ok(resolved);
     }
 

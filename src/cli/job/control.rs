@@ -44,7 +44,7 @@ impl JobControl {
 
         let present = workers.workers.into_iter();
         let present = present.filter(|it| it.retired_at_unix_ms.is_none());
-        let (programs, others): (Vec<_>, Vec<_>) = present.partition(|it| it.lease.is_some());
+        let (programs, others): (Vec<_>, Vec<_>) = present.partition(|it| it.is_program());
         let waits = programs.into_iter().map(async |stat| {
             let Ok(worker) = worker_from_pb(stat.worker.clone()) else {
                 return Ok(());

@@ -29,8 +29,7 @@ use crate::{
     volume::history::{Located, When},
 };
 
-const BRING_BACK: &str =
-    "bring each removed worker back with `dos-cluster run`, then repeat this command";
+const BRING_BACK: &str = "bring each removed worker back with `dos-cluster worker open --revive`, then repeat this command";
 
 /// Return all workers of a job to a savepoint, or to one earlier moment
 #[derive(Debug, Args)]
@@ -82,8 +81,9 @@ impl Rewind {
         let (client, job) = (context.client()?, &self.job);
         let all = client.list_workers(Some(job), Floor::Linearizable).await?;
         let (programs, others): (Vec<_>, Vec<_>) =
-            all.workers.into_iter().partition(|it| it.lease.is_some());
-        let has_only_programs = others.is_empty() && !programs.is_empty();
+            all.workers.into_iter().partition(|it| it.is_program());
+        let has_only_programs =
+            !others.iter().any(|it| it.worker_kind().is_member()) && !programs.is_empty();
         let workers: Vec<_> = programs
             .into_iter()
             .filter(|it| it.retired_at_unix_ms.is_none())
@@ -280,7 +280,7 @@ impl Attempt<'_> {
         let job = &self.flags.job;
         let listed = self.client.list_workers(Some(job), Floor::Linearizable);
         for stat in listed.await?.workers {
-            if stat.lease.is_none() || stat.retired_at_unix_ms <= Some(unix_ms) {
+            if !stat.is_program() || stat.retired_at_unix_ms <= Some(unix_ms) {
                 continue;
             }
             let fact = format!(

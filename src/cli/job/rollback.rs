@@ -107,7 +107,7 @@ impl Rollback {
 /// Whether the job has workers of `run`, removed or not.
 async fn has_programs(client: &Client, job: &JobName) -> bool {
     let listed = client.list_workers(Some(job), Floor::Linearizable).await;
-    listed.is_ok_and(|it| it.workers.iter().any(|it| it.lease.is_some()))
+    listed.is_ok_and(|it| it.workers.iter().any(|it| it.is_program()))
 }
 
 pub(super) fn options_for(at: At) -> Result<RollbackOptions, Failure> {

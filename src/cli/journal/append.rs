@@ -11,13 +11,14 @@ use serde::Serialize;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::{
-    super::worker::say_if_new,
+    super::worker::say_new,
     is_unknown,
     records::{self, NoRecords, WholeRecords},
 };
 use crate::{
     client::{
-        AppendOptions, AppendStream, Client, ClientError, Effect, Floor, volume::format::is_volume,
+        AppendOptions, AppendStream, Client, ClientError, Effect, Floor, OpenOptions,
+        volume::format::is_volume,
     },
     console::{Context, Exit, Failure, Progress, arguments, exit},
     domain::{Epoch, JournalKind, JournalRef, Offset, Rejected, journal::is_fold_copy},
@@ -203,9 +204,14 @@ impl Append {
     /// Opens the worker, which is registered if it is new; returns its epoch.
     async fn open_worker(&self, context: &Context, client: &Client) -> Result<Epoch, Failure> {
         let worker = &self.journal.owner;
-        let held = self.epoch.map(Epoch);
-        let (epoch, is_new) = client.open_worker(worker, held).await?;
-        say_if_new(context, worker, is_new);
+        let options = OpenOptions {
+            epoch: self.epoch.map(Epoch),
+            ..OpenOptions::plain_writer(&self.journal)
+        };
+        let (epoch, is_new) = client.open_worker_with(worker, options).await?;
+        if is_new {
+            say_new(context, client, worker).await;
+        }
         if self.is_typed() {
             context.output.talk("reading stdin; end with Ctrl-D");
         }

@@ -68,7 +68,8 @@ impl Restore {
             Err(error) => return Err(explain(client, error).await),
         };
 
-        say_left_out(context, client, &job, &[]).await;
+        let names = Vec::from_iter(restored.iter().map(|it| it.0.clone()));
+        say_left_out(context, client, &job, &names).await;
         let workers = restored
             .into_iter()
             .map(|(worker, report)| Summary::of(&worker, report));
@@ -108,27 +109,32 @@ impl Restore {
         options.allow_empty = self.allow_empty;
         options.skip_run_workers = self.skip_run_workers;
         options.consent = consent::for_rollback(self.yes);
+        options.consent.fence_primary = self.yes;
         Ok(options)
     }
 }
 
-/// Names the workers that a restore of their whole job leaves out: the removed ones, and those of --skip-run-workers.
+/// Names the workers that a restore of their whole job leaves out: those that are no members, and the removed ones.
 async fn say_left_out(context: &Context, client: &Client, job: &JobName, restored: &[WorkerRef]) {
     let listed = client.list_workers(Some(job), Floor::Linearizable).await;
     let Ok(listed) = listed else {
         return; // the restore is done, and these are only notes
     };
-    for stat in listed.workers.iter().filter(|stat| stat.lease.is_some()) {
-        let worker = worker_name(stat.worker.as_ref());
-        context.output.talk(&format!("note: {worker} is left out, because `dos-cluster run` restores it; `restore --worker` gives its files"));
-    }
-    let mut retired = listed.workers;
-    retired.retain(|it| it.lease.is_none() && it.retired_at_unix_ms.is_some());
-    retired.retain(|it| {
+    let mut left_out = listed.workers;
+    left_out.retain(|it| {
         !restored
             .iter()
             .any(|name| it.worker == Some(worker_to_pb(name)))
     });
+    let (retired, present): (Vec<_>, Vec<_>) = left_out
+        .into_iter()
+        .partition(|it| !it.is_program() && it.retired_at_unix_ms.is_some());
+    for stat in present.iter().filter(|it| !it.worker_kind().is_member()) {
+        let (worker, kind) = (worker_name(stat.worker.as_ref()), stat.worker_kind());
+        context.output.talk(&format!(
+            "note: {worker} is left out, because it is {kind}; `restore {worker} --copy` gives its files"
+        ));
+    }
     if let Some(first) = retired.first() {
         context.output.talk(&format!(
             "note: {} left out, such as {}; `restore --worker` brings one back",

@@ -63,8 +63,8 @@ The latest state of a worker whose directory is scanned, as in Python, is its ne
 Otherwise it first fences the old instance of the worker, which can then write
 nothing more. With --at line or --at ID the journals in the cluster are truncated there, too, so
 that the new instance continues exactly from the restored state. Everything after that is gone for
-good. The command asks before it discards checkpoints for an --at ID, and before it kills a program
-that is running under `run`; a script must give --yes. One worker of several cannot go back to a
+good. The command asks before it discards checkpoints for an --at ID, and before it fences an
+instance that is alive; a script must give --yes. One worker of several cannot go back to a
 checkpoint alone, unless `job set --independent` has allowed it.
 
 Exit code 6 if anything does not verify; 4 if the request does not fit what the cluster holds, such
@@ -74,8 +74,8 @@ small. Until the old instance is fenced, a failure leaves it running.
 After `job rollback`, give --rollback with the rollback epoch that it has printed. Such a restore
 discards nothing: it is refused with exit code 4 once the worker has resumed elsewhere.
 
-With --all, the job is first rolled back as by `job rollback`. Then the workers that the checkpoint consists of are restored. Stop
-all workers before that. Those that have a directory for themselves get DIR/WORKER.
+With --all, the job is first rolled back as by `job rollback`. Then the members that the checkpoint consists of are restored. Stop
+all members before that. Those that have a directory for themselves get DIR/WORKER.
 
 A worker counts as a legacy one if it has journals P.journal and P.evlog.journal, where P is
 APP-WORKER. Its files are put into the directory under their own names. Other workers may share
@@ -94,7 +94,7 @@ pub(super) struct Restore {
     /// Restore all workers of the job
     #[arg(long, conflicts_with_all = ["control", "data"])]
     all: bool,
-    /// With --all: if the job has never completed a checkpoint, empty all its journals
+    /// With --all: if the job has never completed a checkpoint, empty its members' journals
     #[arg(long, conflicts_with_all = ["name", "worker", "at", "dry_run"])]
     allow_empty: bool,
     /// With --all: leave out the job's workers of `run`, instead of refusing the job
@@ -145,7 +145,7 @@ pub(super) struct Restore {
     /// Show what would be done, and change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask before later checkpoints are discarded, or a running program is killed
+    /// Do not ask before later checkpoints are discarded, or a running instance is fenced
     #[arg(long, short)]
     yes: bool,
 }

@@ -80,6 +80,7 @@ struct Listed {
 impl Bookmark {
     pub(super) async fn run(self, context: &Context) -> Result<Exit, Failure> {
         let (client, worker) = (context.client()?, &self.worker);
+        super::require_program(&client, worker, "bookmark").await?;
         let (done, bookmark) = match &self.name {
             Some(name) if self.rm => {
                 if !self.yes {

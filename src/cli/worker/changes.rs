@@ -88,6 +88,7 @@ impl Changes {
             &self.worker,
             self.path.unwrap_or_default(),
         );
+        super::require_program(&client, worker, "list the changes of").await?;
         let progress = Progress::byte_counter(format!("read the history of {worker}"));
         let (changes, count) = Box::pin(client.file_changes(
             worker,

@@ -72,11 +72,8 @@ impl Control {
             Action::Restart => "restart",
         };
         let stat = super::find(&client, worker, verb).await?;
-        let Some(before) = stat.lease else {
-            return Err(Failure::refused(format!(
-                "cannot {verb} worker {worker}: it is not a worker of `dos-cluster run`"
-            )));
-        };
+        super::require_program(&client, worker, verb).await?;
+        let before = stat.lease.unwrap_or_default();
         // A holder may or may not have heard of the stop that this start takes back.
         let restarts =
             action == Action::Restart || action == Action::Start && before.stop().is_some();
@@ -191,7 +188,7 @@ impl Control {
                 && stat.retired_at_unix_ms.is_some()
             {
                 return Err(Failure::error(
-                    "it was removed; `dos-cluster run` brings the worker back",
+                    "it was removed; `dos-cluster worker open --revive` brings the worker back",
                 ));
             }
             if lease.standbys.is_empty() {

@@ -22,6 +22,7 @@ use crate::{
 #[derive(Debug, Serialize)]
 pub(super) struct WorkerRow {
     pub(super) worker: String,
+    pub(super) kind: &'static str,
     pub(super) epoch: u64,
     pub(super) journals: u32,
     pub(super) bytes: u64,
@@ -63,6 +64,7 @@ impl Standby {
 
 const COLUMNS: &[Column<WorkerRow>] = &[
     ("worker", |row| row.worker.clone()),
+    ("kind", |row| row.kind.into()),
     ("epoch", |row| row.epoch.to_string()),
     ("journals", |row| row.journals.to_string()),
     ("size", |row| ByteSize(row.bytes).to_string()),
@@ -80,6 +82,7 @@ impl WorkerRow {
         let succession = stat.succession.as_ref().filter(|_| stat.epoch > 1);
         Self {
             worker: worker_name(stat.worker.as_ref()),
+            kind: stat.worker_kind().as_str(),
             epoch: stat.epoch,
             journals: stat.journals,
             bytes: stat.bytes,
@@ -118,7 +121,7 @@ pub(super) async fn list(
 ) -> Result<Exit, Failure> {
     let (client, output) = (context.client()?, &context.output);
     let found = client.list_workers(job, floor).await?;
-    let now = match found.workers.iter().any(|it| it.lease.is_some()) {
+    let now = match found.workers.iter().any(pb::WorkerStat::is_program) {
         true => client.status().await?.now_unix_ms,
         false => 0,
     };

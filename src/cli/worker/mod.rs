@@ -9,13 +9,13 @@ mod serving;
 mod show;
 pub(super) mod switchover;
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
 
 use super::consent;
 use super::removal::{RemovalArguments, ask, kept_in_words, remove};
 use crate::{
-    client::{Client, Effect, Floor, TakeoverOptions},
+    client::{Client, Effect, Floor, OpenOptions, TakeoverOptions},
     codec::wire::checkpoint_id_from_pb,
     console::{
         Column, Context, Exit, Failure, Progress,
@@ -26,8 +26,12 @@ use crate::{
         output::whoami,
         table,
     },
-    domain::{ByteSize, Epoch, JobName, RestorePoint, WorkerRef, rejected::checkpoints_in_words},
+    domain::{
+        ByteSize, Epoch, JobName, RestorePoint, WorkerKind, WorkerRef,
+        rejected::checkpoints_in_words,
+    },
     pb,
+    rules::kinds::advice_for_program_command,
 };
 use control::Action;
 pub(super) use control::Control;
@@ -57,8 +61,10 @@ pub(super) struct Worker {
 enum Verb {
     /// Register a worker, or attach to it; prints its epoch, which a takeover raises
     #[command(after_help = "\
-Example:
+Examples:
   dos-cluster worker open wordcount/w1
+  dos-cluster worker open wordcount/input --kind writer
+  dos-cluster worker open shop/db --revive
 
 A script that keeps the epoch, and gives it to `journal append --epoch` and `checkpoint commit
 --epoch`, can no longer write once another instance has taken over.")]
@@ -66,8 +72,14 @@ A script that keeps the epoch, and gives it to `journal append --epoch` and `che
         /// The worker
         #[arg(value_name = "JOB/WORKER")]
         worker: WorkerRef,
+        /// What writes the worker [default: member, if the worker is new]
+        #[arg(long)]
+        kind: Option<OpenKind>,
+        /// Bring back a worker that `worker rm` or `job rm` has removed, with its data
+        #[arg(long)]
+        revive: bool,
     },
-    /// Show the programs with their states and hosts, and all workers with their epochs, sizes and newest checkpoints
+    /// Show the programs with their states and hosts, and all workers with their kinds, epochs, sizes and newest checkpoints
     #[command(after_help = "Example:\n  dos-cluster worker list wordcount")]
     List {
         /// Only workers of this job
@@ -137,13 +149,13 @@ Examples:
         #[arg(long = "endpoint", value_name = "ROLE=HOST:PORT")]
         #[arg(value_parser = arguments::role_and_address)]
         addresses: Vec<(String, String)>,
-        /// Do not ask before later checkpoints are discarded, or a running program is killed
+        /// Do not ask before later checkpoints are discarded, or a running instance is fenced
         #[arg(long, short)]
         yes: bool,
     },
     /// Remove a worker from its job, so that the recovery line no longer waits for it
     ///
-    /// Fences it. Its bytes stay as long as the job keeps them, unless --now is given; until then `restore` brings it back.
+    /// Fences it. Its bytes stay as long as the job keeps them, unless --now is given; until then `worker open --revive` or `restore` brings it back, and a restart does not.
     #[command(after_help = "\
 Examples:
   dos-cluster worker rm wordcount/w3
@@ -155,6 +167,14 @@ Examples:
         #[command(flatten)]
         removal: RemovalArguments,
     },
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum OpenKind {
+    /// A member of a job with checkpoints: the recovery line waits for it, and a rollback cuts its journals
+    Member,
+    /// A plain writer, such as a producer: its job's checkpoints and rollbacks leave it alone
+    Writer,
 }
 
 #[derive(Debug, Serialize)]
@@ -185,7 +205,11 @@ struct TakenJournal {
 impl Worker {
     pub(super) async fn run(self, context: &Context) -> Result<Exit, Failure> {
         match self.verb {
-            Verb::Open { worker } => open(context, &worker).await,
+            Verb::Open {
+                worker,
+                kind,
+                revive,
+            } => open(context, &worker, kind, revive).await,
             Verb::List { job, floor } => list::list(context, job.as_ref(), floor.floor()).await,
             Verb::Takeover {
                 worker,
@@ -227,9 +251,25 @@ impl Worker {
     }
 }
 
-async fn open(context: &Context, worker: &WorkerRef) -> Result<Exit, Failure> {
-    let (epoch, created) = context.client()?.open_worker(worker, None).await?;
-    say_if_new(context, worker, created);
+async fn open(
+    context: &Context,
+    worker: &WorkerRef,
+    kind: Option<OpenKind>,
+    revive: bool,
+) -> Result<Exit, Failure> {
+    let options = OpenOptions {
+        kind: kind.map(|it| match it {
+            OpenKind::Member => WorkerKind::Member,
+            OpenKind::Writer => WorkerKind::Writer,
+        }),
+        revive,
+        ..OpenOptions::default()
+    };
+    let client = context.client()?;
+    let (epoch, created) = client.open_worker_with(worker, options).await?;
+    if created {
+        say_new(context, &client, worker).await;
+    }
     let opened = Opened {
         worker: worker.to_string(),
         epoch: epoch.0,
@@ -241,14 +281,20 @@ async fn open(context: &Context, worker: &WorkerRef) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// Says so if a worker is new, for that changes what its job waits for.
-pub(super) fn say_if_new(context: &Context, worker: &WorkerRef, is_new: bool) {
-    if is_new {
-        context.output.talk(&format!(
-            "note: worker {worker} is new in job {}, whose recovery line now waits for it",
-            worker.job
-        ));
-    }
+/// Says what a new worker is, because that decides whether its job waits for it.
+pub(super) async fn say_new(context: &Context, client: &Client, worker: &WorkerRef) {
+    // The worker is open, whether or not this answers.
+    let Ok(Some(stat)) = client.stat_worker(worker).await else {
+        return;
+    };
+    let effect = match stat.worker_kind() {
+        kind if kind.is_member() => ", whose recovery line now waits for it".into(),
+        kind => format!(", as {kind}"),
+    };
+    context.output.talk(&format!(
+        "note: worker {worker} is new in job {}{effect}",
+        worker.job
+    ));
 }
 
 async fn takeover(
@@ -337,6 +383,18 @@ async fn find(client: &Client, worker: &WorkerRef, what: &str) -> Result<pb::Wor
             ..Failure::refused(message).try_next(format!("dos-cluster worker list {}", worker.job))
         }
     })
+}
+
+/// Refuses a command for the programs of `run` if the worker is of another kind.
+async fn require_program(client: &Client, worker: &WorkerRef, what: &str) -> Result<(), Failure> {
+    let stat = client.stat_worker(worker).await?;
+    match stat.and_then(|it| advice_for_program_command(it.worker_kind())) {
+        None => Ok(()),
+        Some(why) => Err(Failure {
+            effect: Some(Effect::None),
+            ..Failure::refused(format!("cannot {what} worker {worker}: {why}"))
+        }),
+    }
 }
 
 async fn rm(

@@ -71,6 +71,7 @@ struct Rewound {
 impl Rewind {
     pub(super) async fn run(self, context: &Context) -> Result<Exit, Failure> {
         let (client, worker, name) = (context.client()?, &self.worker, self.worker.to_string());
+        super::require_program(&client, worker, "rewind").await?;
         let to = self.choose(context, &client).await?;
         let stat = client.stat_worker(worker).await?.unwrap_or_default();
         let before = stat.lease.unwrap_or_default();

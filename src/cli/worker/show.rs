@@ -256,7 +256,7 @@ pub(super) async fn show(context: &Context, worker: &WorkerRef) -> Result<Exit, 
         None => pb::LocateResponse::default(),
     };
     let now = client.status().await?.now_unix_ms;
-    let (row, run) = (WorkerRow::of(&stat, now), stat.lease.is_some());
+    let (row, run) = (WorkerRow::of(&stat, now), stat.is_program());
     let lease = stat.lease.unwrap_or_default();
     let silent = lease
         .holder
@@ -320,6 +320,7 @@ fn text(shown: &Shown, silent: &str, load: Vec<(&'static str, String)>) -> Strin
     let row = &shown.row;
     let mut lines = vec![
         ("worker", row.worker.clone()),
+        ("kind", row.kind.into()),
         ("epoch", row.epoch.to_string()),
     ];
     lines.extend(row.retired_at_unix_ms.map(|at| ("retired", moment(at))));

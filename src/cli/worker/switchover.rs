@@ -51,6 +51,7 @@ impl Switchover {
     pub(super) async fn run(self, context: &Context) -> Result<Exit, Failure> {
         let client = context.client()?;
         let stat = super::find(&client, &self.worker, "switch over").await?;
+        super::require_program(&client, &self.worker, "switch over").await?;
         let switchover = operations::Switchover {
             client: &client,
             worker: &self.worker,

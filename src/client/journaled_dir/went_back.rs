@@ -109,8 +109,8 @@ impl InCluster {
         else {
             return Ok(found);
         };
+        found.is_of_run = stat.is_program();
         let takeover = stat.succession.unwrap_or_default();
-        found.is_of_run = stat.lease.is_some();
         {
             found.copies = stat
                 .lease

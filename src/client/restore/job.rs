@@ -89,6 +89,7 @@ impl JobRestoreOptions {
             allow_empty: self.allow_empty,
             consent: self.consent,
             by: self.by.clone(),
+            spares_live_workers: !self.consent.fence_primary,
             ..RollbackOptions::default()
         }
     }
@@ -270,7 +271,7 @@ impl Client {
             .await?
             .workers;
         options.refuse_run_workers(&listed)?;
-        listed.retain(|it| it.lease.is_none());
+        listed.retain(|it| !it.is_program());
         if listed.is_empty() {
             return Ok((Vec::new(), None));
         }
@@ -282,10 +283,17 @@ impl Client {
         let details = self.job_details(job).await?;
         let is_removed = listed.iter().all(|it| it.retired_at_unix_ms.is_some());
         let is_at_removed_line = is_removed && options.point == RestorePoint::Line;
-        let workers = match details.workers.is_empty() {
+        let mut workers = match details.workers.is_empty() {
             true => removal::last_workers(listed.clone(), is_at_removed_line),
             false => options.named(&details.workers),
         };
+        // Mirrors and plain writers have latest bytes too, but no checkpoints.
+        if options.point == RestorePoint::Latest && !details.workers.is_empty() {
+            let mut others = listed.clone();
+            others.retain(|it| !it.worker_kind().is_member());
+            others.retain(|it| is_removed || it.retired_at_unix_ms.is_none());
+            workers.extend(removal::last_workers(others, false));
+        }
         self.refuse_other_workers(job, &workers)?;
 
         let asked = options.rollback();

@@ -11,12 +11,12 @@ use crate::{
 impl JobRestoreOptions {
     /// Refuses a job with a worker of `run`, which has no checkpoint in common with the others.
     pub(super) fn refuse_run_workers(&self, listed: &[pb::WorkerStat]) -> Result<(), ClientError> {
-        let of_run = listed.iter().filter(|it| it.lease.is_some());
+        let of_run = listed.iter().filter(|it| it.is_program());
         let mut live = of_run.filter(|it| it.retired_at_unix_ms.is_none());
         let Some(worker) = live.find_map(|it| worker_from_pb(it.worker.clone()).ok()) else {
             return Ok(());
         };
-        let has_others = listed.iter().any(|it| it.lease.is_none());
+        let has_others = listed.iter().any(|it| !it.is_program());
         let others = match has_others {
             true if self.skip_run_workers => return Ok(()),
             true => ". To restore only the job's other workers, add --skip-run-workers",

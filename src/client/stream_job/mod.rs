@@ -9,7 +9,6 @@ mod open_files;
 mod raw_journals;
 mod removed_journals;
 mod resume;
-mod uncovered;
 mod worker;
 
 use std::{

@@ -5,8 +5,7 @@ use std::{collections::BTreeSet, path::Path};
 use super::{Job, JobError, JobWorker, LOOK_EVERY, open_files::OldMappings};
 use crate::{
     client::{
-        ClientError, Effect, Floor, JournaledDir, JournaledDirOptions, RollbackOptions,
-        WorkerIdentity,
+        ClientError, Effect, JournaledDir, JournaledDirOptions, RollbackOptions, WorkerIdentity,
         identity::{Provenance, is_marked},
         journaled_dir::{
             Mode,
@@ -16,9 +15,10 @@ use crate::{
         restore::{Checked, RestoreOptions, Resume, old_content_of},
         waiting::{Reminder, through_outages},
     },
-    codec::wire::{checkpoint_id_from_pb, worker_from_pb},
+    codec::wire::checkpoint_id_from_pb,
     domain::{
-        Epoch, Rejected, RestorePoint, WorkerName, WorkerRef, limits::NAME_BYTES_MAX,
+        Epoch, Rejected, RestorePoint, WorkerName, WorkerRef,
+        limits::{NAME_BYTES_MAX, WORKERS_MAX},
         takeover::FIRST_OPEN,
     },
     env::{task, time},
@@ -97,7 +97,7 @@ impl Job {
     /// # Errors
     /// Before anybody is fenced: `LocalState` if the directory is in use, has a file that this process
     /// still has open for writing, has other files (also those of another user or worker), or is from another cluster;
-    /// `Refused` if the job has other workers. Or as
+    /// `Failed` or `Rejected` if the job has other members, was removed, or has journals that a resume would empty. Or as
     /// [a restore](crate::client::Client::restore). The call may be repeated.
     pub async fn resume(
         &self,
@@ -127,6 +127,12 @@ impl Job {
                     worker.worker
                 ))
                 .into());
+        }
+
+        if self.workers.len() > WORKERS_MAX {
+            let count = self.workers.len();
+            let why = format!("it lists {count} workers, but a cluster has at most {WORKERS_MAX}");
+            return Err(self.refusal(why).into());
         }
 
         self.resumed.lock().remove(&worker.worker);
@@ -207,7 +213,15 @@ impl Job {
             native: true,
             ..RestoreOptions::new(worker.clone(), directory, &by)
         };
-        self.register().await?;
+        match client
+            .declare_members(&self.name, self.workers.iter())
+            .await
+        {
+            Err(error) if matches!(error.rejected(), Some(Rejected::JobStopped { .. })) => {
+                return Ok(None);
+            }
+            declared => declared?,
+        }
         let resume = Resume {
             scans: excludes.is_some(),
         };
@@ -306,41 +320,6 @@ impl Job {
             "check the endpoints. If they are right, and you want to resume from this cluster's \
              recovery line, move the directory away",
         ))
-    }
-
-    /// Registers all workers before any starts. Otherwise the first would complete checkpoints alone.
-    async fn register(&self) -> Result<(), ClientError> {
-        let mut listed = match self
-            .client
-            .list_workers(Some(&self.name), Floor::Linearizable)
-            .await
-        {
-            Err(error) if matches!(error.rejected(), Some(Rejected::UnknownJob { .. })) => {
-                Vec::new()
-            }
-            listed => listed?.workers,
-        };
-        let name = |it: &pb::WorkerStat| Some(worker_from_pb(it.worker.clone()).ok()?.worker);
-        let is_named = |it: &pb::WorkerStat| name(it).is_some_and(|it| self.workers.contains(&it));
-        if listed.iter().any(|it| it.lease.is_some() && is_named(it)) {
-            return Err(self.refusal(
-                "one of the workers in the given list is managed by `dos-cluster \
-                    run`, so the library cannot resume it"
-                    .into(),
-            ));
-        }
-
-        listed.retain(|it| it.lease.is_none() && (it.retired_at_unix_ms.is_none() || is_named(it)));
-        let known: BTreeSet<_> = listed.iter().filter_map(name).collect();
-        if !listed.iter().all(|it| is_new(it) && is_named(it)) {
-            return self.require_workers(known.iter().map(WorkerName::as_str));
-        }
-        for missing in self.workers.difference(&known) {
-            self.client
-                .open_worker(&self.member(missing.clone()), None)
-                .await?;
-        }
-        Ok(())
     }
 
     /// Rolls the job back, unless the worker has not run since the last rollback, or never has.

@@ -140,7 +140,7 @@ impl JobWorker {
 
     /// Opens a raw journal of this worker, which waits through any outage. Each checkpoint covers
     /// all appends that have returned, even if the stream was dropped. Ends an earlier stream of
-    /// the journal, once its bytes are durable.
+    /// the journal, once its bytes are durable. Waits for a checkpoint that is running.
     ///
     /// # Errors
     /// `BadRequest` if a file has that name, because a restore makes the journal a file of the
@@ -154,6 +154,8 @@ impl JobWorker {
             return Err(ClientError::BadRequest { what, why }.into());
         }
         self.files.reserve_for_journal(&name)?;
+        // A running checkpoint would leave the journal out, and so take its bytes for older ones.
+        let _no_checkpoint = self.progress.lock().await;
 
         let (client, journal) = (&self.attempt.job.client, self.name().journal(name));
         let options = AppendOptions {

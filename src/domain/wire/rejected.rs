@@ -40,6 +40,7 @@ reasons! {
     ForeignIncarnation(node),
     UnknownMember(node),
     NotInLine(worker),
+    WorkerRemoved(worker),
     OfRemovedJob(worker);
     WrongKind { journal, has, wanted },
     EpochFenced { worker, held, current, succession },
@@ -58,6 +59,8 @@ reasons! {
     RolledBackAlone { worker, id },
     LacksDeletedWorkers { job, id, deleted },
     ProgramRuns { worker, host, revision, remaining_ms },
+    WriterIsAlive { worker, kind },
+    WrongWorkerKind { worker, kind, advice },
     CheckpointBeforeLine { worker, id, line },
     CheckpointDiscarded { worker, id, next },
     MayLackWrites { worker, id, known },

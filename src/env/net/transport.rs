@@ -98,7 +98,8 @@ impl From<Connection> for Transport {
 }
 
 impl Transport {
-    pub(crate) fn new(peer: Peer, socket: Socket) -> Self {
+    pub(crate) fn new(mut peer: Peer, mut socket: Socket) -> Self {
+        peer.traffic = socket.connection().traffic.clone();
         Self {
             socket,
             peer: Arc::new(peer),

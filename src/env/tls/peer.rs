@@ -12,6 +12,7 @@ use std::{
 use futures::task::AtomicWaker;
 
 use super::{Certificate, Role, files::Certificates};
+use crate::env::net::Traffic;
 
 #[derive(Debug, Default)]
 pub(crate) struct Peer {
@@ -22,6 +23,7 @@ pub(crate) struct Peer {
     /// Why it is a stranger, whose connection is only kept to tell it so.
     pub(crate) refusal: Option<String>,
     pub(crate) cut: Arc<Cut>,
+    pub(crate) traffic: Traffic,
 }
 
 impl Peer {

@@ -10,6 +10,7 @@
 
 mod admission;
 mod batcher;
+mod elsewhere;
 mod forwarder;
 mod origins;
 mod pacer;
@@ -19,6 +20,7 @@ mod writers;
 
 pub(super) use admission::Admission;
 pub(super) use batcher::AppendQueue;
+pub(super) use elsewhere::StreamsElsewhere;
 pub(super) use origins::{Origin, Origins};
 pub(super) use room::{Room, bytes_awaiting, slowdown};
 pub(super) use stream::serve;

@@ -326,7 +326,7 @@ mod tests {
             1,
             Admission::new(64 << 20).stream().expect("the first one"),
             settled,
-            OpenWriters::default().enter(JournalId(1), FencingToken::default()),
+            OpenWriters::default().enter(JournalId(1), FencingToken::default(), Default::default()),
         )
     }
 

@@ -45,6 +45,7 @@ pub(super) fn view_stat(state: &State, view: &View) -> pb::JournalStat {
 pub(super) fn worker_stat(state: &State, worker: &Worker, now: u64) -> pb::WorkerStat {
     pb::WorkerStat {
         worker: Some(worker_to_pb(&worker.name)),
+        kind: pb::WorkerKind::from(worker.kind).into(),
         epoch: worker.epoch.0,
         succession: Some(succession_to_pb(&worker.succession)),
         journals: u32::try_from(worker.journals.len()).unwrap_or(u32::MAX),

@@ -284,11 +284,7 @@ mod tests {
 
     fn set(state: &mut State, worker: &str) {
         let address = ("control".to_owned(), "h:1".to_owned());
-        let open = Command::OpenWorker(OpenWorker {
-            worker: worker.parse().unwrap(),
-            epoch: None,
-            at_unix_ms: 1,
-        });
+        let open = Command::OpenWorker(OpenWorker::new(worker.parse().unwrap(), None, 1));
         let set = Command::SetEndpoint(SetEndpoint {
             worker: worker.parse().unwrap(),
             expected_generation: None,

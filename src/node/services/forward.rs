@@ -111,8 +111,14 @@ impl pb::forward_server::Forward for Forward {
         let request = request.into_inner();
         self.active(request.header.as_ref())?;
         let open = self.context.writers.all();
-        let writers = open.into_iter().map(writer_to_pb).collect();
-        Ok(Response::new(pb::WritersResponse { writers }))
+        Ok(Response::new(pb::WritersResponse {
+            silent_ms: open
+                .values()
+                .copied()
+                .map(crate::env::time::millis)
+                .collect(),
+            writers: open.into_keys().map(writer_to_pb).collect(),
+        }))
     }
 
     async fn readers(

@@ -2,10 +2,10 @@
 
 use tonic::{Request, Status, metadata::MetadataMap};
 
-use super::{deadline, propose::decide_until, reads};
+use super::{deadline, live_writers, propose::decide_until, reads};
 use crate::{
     codec::wire::{checkpoint_id_to_pb, succession_to_pb},
-    domain::{JobName, WorkerId},
+    domain::{JobName, WorkerId, WorkerRef},
     node::{context::NodeContext, history, status::NodeError},
     pb::{self, change_job::Step, outcome::Outcome},
     raft::StateView,
@@ -50,6 +50,16 @@ pub(super) async fn roll_back(
     let planned = plan(&view.read(), &target)?;
     if request.dry_run || planned.is_done {
         return Ok(planned);
+    }
+
+    if request.spares_live_workers {
+        let names = planned.workers.iter().chain(&planned.retired_workers);
+        let workers = names.flat_map(|it| it.parse()).map(|worker| WorkerRef {
+            job: job.clone(),
+            worker,
+        });
+        let workers = Vec::from_iter(workers);
+        Box::pin(live_writers::refuse_live(context, &call, &workers)).await?;
     }
 
     // With the epoch in it, a command that is applied late does not end the next run.
@@ -110,6 +120,14 @@ pub(super) async fn change(
     }
 
     let job = command.job.clone();
+    // Each start of a worker declares the members, which needs a log entry only the first time.
+    if matches!(command.step, Step::Members(_)) {
+        let (view, _) = reads::view(context, &call, None).await?;
+        let state = view.read();
+        if state.records_kinds() && !state.is_changed_by(&command).map_err(NodeError::from)? {
+            return Ok(details(&state, &job)?);
+        }
+    }
     let view = apply(context, &call, command).await?;
     Ok(details(&view.read(), &job)?)
 }

@@ -153,11 +153,7 @@ mod tests {
     }
 
     async fn open(group: &Group, worker: &str) {
-        let open = Command::OpenWorker(OpenWorker {
-            worker: worker.parse().unwrap(),
-            epoch: None,
-            at_unix_ms: 1,
-        });
+        let open = Command::OpenWorker(OpenWorker::new(worker.parse().unwrap(), None, 1));
         group.propose(open).await.unwrap().answer.unwrap();
     }
 

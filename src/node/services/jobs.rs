@@ -166,6 +166,7 @@ impl pb::jobs_server::Jobs for Jobs {
                     | Step::Stopped(_)
                     | Step::ResumesItself(_)
                     | Step::Finished(_)
+                    | Step::Members(_)
             )
         };
         job_changes::change(&self.context, request, takes)

@@ -70,6 +70,7 @@ impl pb::journals_server::Journals for Journals {
             offset(metadata::REPLACES_FILES)?,
         );
         let peer = request.extensions().get::<Arc<Peer>>();
+        let traffic = peer.map(|it| it.traffic.clone()).unwrap_or_default();
         let peer = peer.filter(|_| request.metadata().contains_key(metadata::FOLLOWS_LEADER));
         let host = peer.and_then(|it| Some(it.address?.ip()));
         let mut input = request.into_inner();
@@ -89,7 +90,7 @@ impl pb::journals_server::Journals for Journals {
         let (opened, log_index) = open_journal(&active, open, until).await?;
         let (output, answers) = mpsc::channel(16);
         let context = self.context.clone();
-        let writer = context.writers.enter(opened.journal, opened.token);
+        let writer = context.writers.enter(opened.journal, opened.token, traffic);
         let _ = output
             .send(Ok(self.opened(&active, &opened, log_index)))
             .await;
@@ -344,7 +345,7 @@ fn check_room(
         let worker = state.worker(&name.owner);
         (
             state.journal(&name).map_or(Offset::ZERO, |it| it.tail),
-            worker.is_ok_and(|worker| state.lease(worker.id).is_some()),
+            worker.is_ok_and(crate::rules::Worker::is_program),
         )
     };
     let mut room = append::Room::new(

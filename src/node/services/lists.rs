@@ -220,11 +220,7 @@ mod tests {
     fn state(workers: &[&str]) -> State {
         let mut state = State::default();
         for worker in workers {
-            let open = Command::OpenWorker(OpenWorker {
-                worker: worker.parse().unwrap(),
-                epoch: None,
-                at_unix_ms: 1,
-            });
+            let open = Command::OpenWorker(OpenWorker::new(worker.parse().unwrap(), None, 1));
             state.execute(1, 0, &open, &mut Vec::new()).unwrap();
         }
         state

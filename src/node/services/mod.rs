@@ -14,6 +14,7 @@ mod jobs;
 mod journal_reads;
 mod journals;
 mod lists;
+mod live_writers;
 mod propose;
 mod raft;
 mod reads;

@@ -18,7 +18,7 @@ use crate::{
     env::time,
     node::{context::NodeContext, history, status::NodeError},
     pb::{self, change_timeline::Change, outcome::Outcome},
-    rules::{ChangeLease, Command},
+    rules::{ChangeLease, Command, Takeover},
 };
 
 /// The service.
@@ -148,8 +148,25 @@ impl pb::workers_server::Workers for Workers {
         &self,
         request: Request<pb::Takeover>,
     ) -> Result<Response<pb::TakenOver>, Status> {
-        propose!(&self.context, request, Takeover => TakenOver)
-            .inspect(|_| self.context.metrics.takeover())
+        let (call, _, takeover) = request.into_parts();
+        let until = deadline(&call, self.context.config.request_timeout);
+        let takeover = Takeover::try_from(takeover).map_err(NodeError::from)?;
+        if !takeover.consent.is_some_and(|it| it.fence_primary) {
+            let workers = std::slice::from_ref(&takeover.worker);
+            Box::pin(super::live_writers::refuse_live(
+                &self.context,
+                &call,
+                workers,
+            ))
+            .await?;
+        }
+        let command = Command::Takeover(takeover);
+        decide_until(&self.context, command, until, |outcome| match outcome {
+            Outcome::TakenOver(taken) => Some(taken),
+            _ => None,
+        })
+        .await
+        .inspect(|_| self.context.metrics.takeover())
     }
 
     async fn remove(

@@ -10,24 +10,18 @@ use std::{
     time::Duration,
 };
 
-use futures::{StreamExt, stream::FuturesUnordered};
-
 use crate::{
-    codec::wire::writer_from_pb,
-    domain::{FencingToken, JournalId, NodeId},
-    env::{
-        task,
-        time::{self, Instant},
+    domain::{FencingToken, JournalId},
+    env::{task, time::Instant},
+    node::{
+        append::StreamsElsewhere,
+        context::{ActiveNode, NodeContext},
     },
-    node::context::{ActiveNode, NodeContext},
-    pb,
     raft::{Role, StateView},
     rules::Command,
 };
 
 const ROUND_EVERY: Duration = Duration::from_secs(1);
-/// How long a member may take to list its streams.
-const MEMBER_WITHIN: Duration = Duration::from_millis(500);
 /// Rounds that a writer may be missing: a client that lost its member is back in half of that time.
 const ROUNDS: u32 = 4;
 /// How much less a round counts in which some member did not answer. That member may hang and still have the stream; its client
@@ -65,26 +59,12 @@ pub(super) fn start(context: Arc<NodeContext>, active: Arc<ActiveNode>) {
 /// Asks all members once; returns the writers that are lost.
 async fn round(context: &NodeContext, active: &ActiveNode, missed: &mut Missed) -> Vec<Writer> {
     let group = active.router.group();
-    let me = active.router.me();
     let open = open_elsewhere(context, group.view()).await;
-    let mut found = BTreeSet::new();
-    if open.is_empty() {
-        return missed.round(open, &found, false);
-    }
-    let others: Vec<NodeId> = {
-        let state = group.view().read();
-        let nodes = state.members().map(|member| member.node);
-        nodes.filter(|node| *node != me).collect()
+    let found = match open.is_empty() {
+        true => StreamsElsewhere::default(),
+        false => StreamsElsewhere::ask(active).await,
     };
-    let mut silent = false;
-    let mut asked: FuturesUnordered<_> = others.iter().map(|node| ask(active, *node)).collect();
-    while let Some(streams) = asked.next().await {
-        match streams {
-            Some(streams) => found.extend(streams),
-            None => silent = true,
-        }
-    }
-    missed.round(open, &found, silent)
+    missed.round(open, &found.open.into_keys().collect(), found.is_incomplete)
 }
 
 /// The open writers whose stream is not at this node. Looks at some journals at a time, for applying waits for each look.
@@ -105,19 +85,6 @@ async fn open_elsewhere(context: &NodeContext, view: &StateView) -> Vec<Writer> 
         task::yield_now().await;
     }
     open
-}
-
-/// The streams open at a member; `None` when it does not answer in time. A member that cannot be reached, or does not run, has
-/// none.
-async fn ask(active: &ActiveNode, node: NodeId) -> Option<Vec<Writer>> {
-    let group = active.router.group();
-    let mut client = active.router.links().forward(group, node)?;
-    let header = Some(group.peers().header(node));
-    let asked = client.writers(pb::WritersRequest { header });
-    let answer = time::timeout(MEMBER_WITHIN, asked).await.ok()?;
-    let writers = answer.map_or_else(|_| Vec::new(), |answer| answer.into_inner().writers);
-    let writers = writers.into_iter().map(writer_from_pb);
-    Some(writers.filter_map(Result::ok).collect())
 }
 
 /// For how many rounds in a row each open writer has been missing. A round that all members answered counts

@@ -392,11 +392,7 @@ async fn a_node_that_is_started_often_builds_a_snapshot_of_what_earlier_runs_wro
         wait_until("a leader", || group.status().role == Role::Leader).await;
         for worker in 0..50 {
             let worker = format!("job/worker-{worker}").parse().unwrap();
-            let open = OpenWorker {
-                worker,
-                epoch: None,
-                at_unix_ms: 1,
-            };
+            let open = OpenWorker::new(worker, None, 1);
             group.propose(Command::OpenWorker(open)).await.unwrap();
         }
         let written = group.wal().bytes_after(None);

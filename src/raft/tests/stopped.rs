@@ -173,11 +173,7 @@ fn entry(index: u64, payload: EntryPayload<Proposal, Membership<u64, Peer>>) -> 
 }
 
 fn open_worker(name: &str, at_unix_ms: u64) -> EntryPayload<Proposal, Membership<u64, Peer>> {
-    let open = Command::OpenWorker(OpenWorker {
-        worker: name.parse().unwrap(),
-        epoch: None,
-        at_unix_ms,
-    });
+    let open = Command::OpenWorker(OpenWorker::new(name.parse().unwrap(), None, at_unix_ms));
     EntryPayload::Normal(Proposal(encode_command(open).into()))
 }
 

@@ -3,7 +3,7 @@
 use super::{Outcome, set_endpoint::bounded};
 use crate::{
     domain::{
-        JobName, Rejected, TakeoverInfo,
+        JobName, Rejected, TakeoverInfo, WorkerName,
         wire::{CodecError, job_from_pb, required, worker_name_from_pb},
     },
     pb::{self, RewindStep, change_job::Step},
@@ -37,6 +37,7 @@ enum Plan {
     Stopped(bool),
     ResumesItself(bool),
     Finished(pb::FinishedWorker),
+    AddMembers(Vec<WorkerName>),
     Retire,
 }
 
@@ -70,6 +71,7 @@ impl State {
                 self.roll_back_job(job, (plan, target.worker.as_deref()), by, changes);
             }
             Some(Plan::Finished(worker)) => self.note_finished(job, &worker, changes),
+            Some(Plan::AddMembers(names)) => self.add_members(job, names, by, changes),
             Some(Plan::Add(new)) => self.add_savepoint(job, new, changes),
             Some(Plan::Remove(old)) => self.remove_savepoint(job, &old, changes),
             Some(Plan::Stop(rewind)) => self.control_programs(job, (rewind, true), by, changes)?,
@@ -95,11 +97,24 @@ impl State {
         self.plan_job_change(it, &TakeoverInfo::default()).err()
     }
 
+    /// Whether a step would change anything now.
+    pub(crate) fn is_changed_by(&self, it: &ChangeJob) -> Result<bool, Refusal> {
+        Ok(self
+            .plan_job_change(it, &TakeoverInfo::default())?
+            .is_some())
+    }
+
     /// `None` if an earlier attempt has had the effect.
     fn plan_job_change(&self, it: &ChangeJob, by: &TakeoverInfo) -> Result<Option<Plan>, Refusal> {
         let ChangeJob { job, id, .. } = it;
-        self.job_checkpoints(job)?;
+        if !matches!(it.step, Step::Members(_)) {
+            self.job_checkpoints(job)?;
+        }
         Ok(match &it.step {
+            Step::Members(declared) => {
+                let missing = self.plan_members(job, declared)?;
+                (!missing.is_empty()).then_some(Plan::AddMembers(missing))
+            }
             Step::RollBack(target) => {
                 let plan = self.plan_rollback(job, target)?;
                 self.check_rollback(job, &plan, target.consent.unwrap_or_default().into())?;
@@ -170,6 +185,14 @@ impl TryFrom<pb::ChangeJob> for ChangeJob {
         match &step {
             Step::AddSavepoint(name) if !is_bookmark_name(name) || name.starts_with(UNDO) => {
                 return bad_name();
+            }
+            Step::Members(members) if members.names.is_empty() => {
+                return Err(CodecError::field("members", "a job needs a worker"));
+            }
+            Step::Members(members) => {
+                for name in &members.names {
+                    worker_name_from_pb(name)?;
+                }
             }
             Step::RollBack(target) => {
                 target

@@ -3,7 +3,7 @@
 use super::{OpenWorker, Outcome, set_endpoint::bounded};
 use crate::{
     domain::{
-        ClusterVersion, Epoch, Rejected, WorkerRef,
+        ClusterVersion, Epoch, Rejected, WorkerKind, WorkerRef,
         limits::STANDBYS_MAX,
         wire::{CodecError, Field, required},
     },
@@ -75,9 +75,8 @@ impl State {
     ) -> Result<(), Rejected> {
         if self.worker(worker).is_err() {
             let open = OpenWorker {
-                worker: worker.clone(),
-                epoch,
-                at_unix_ms,
+                kind: Some(WorkerKind::Program),
+                ..OpenWorker::new(worker.clone(), epoch, at_unix_ms)
             };
             self.open_worker(log_index, &open, changes)?;
         }

@@ -12,7 +12,7 @@ use crate::{
         },
     },
     pb,
-    rules::{Checkpoint, State, StoreChange, Worker},
+    rules::{Checkpoint, State, StoreChange, Worker, kinds::Action},
 };
 
 /// Makes a checkpoint durable; ordered after the appends it covers.
@@ -44,6 +44,8 @@ impl State {
         let worker = self.worker(&commit.worker)?;
         self.fence_lost(worker, commit.epoch)?;
         self.check_not_stopped(worker)?;
+        worker.check_not_removed()?;
+        let joins = self.check_kind(worker, Action::CommitCheckpoint)? != worker.kind;
         let mut offsets = BTreeMap::new();
         for (name, offset) in &commit.offsets {
             let journal = self.journal(&commit.worker.journal(name.clone()))?;
@@ -76,6 +78,7 @@ impl State {
         let checkpoint = Checkpoint {
             id: commit.id,
             released: self.released_by(worker, commit, &offsets)?,
+            left_out: self.left_out_by(worker, &offsets),
             offsets,
             log_index,
             at_unix_ms: commit.at_unix_ms,
@@ -83,17 +86,38 @@ impl State {
         };
         let owner = worker.id;
         // The checkpoints of a worker of `run` are no part of the recovery line.
-        if self.needs_consent() && !self.leases.contains_key(&owner) {
+        if self.needs_consent() && !worker.is_program() {
             self.check_same_run(worker, &checkpoint, commit.is_complete)?;
             if commit.is_complete {
                 self.forget_survivor(owner, changes);
             }
         }
         self.rejoin(owner, changes);
+        if joins {
+            self.join_by_checkpoint(owner, changes);
+        }
         self.note_writing(owner, changes);
         self.note_uncovered(owner, &checkpoint, changes);
         self.add_checkpoint(owner, checkpoint, changes);
         Ok(Outcome::CheckpointCommitted { log_index })
+    }
+
+    /// The ends of the journals that a new checkpoint `covers` nothing of. A worker gives the offset 0 to a
+    /// journal that it has given up, or else to one that it has begun after the checkpoint's state.
+    fn left_out_by(
+        &self,
+        worker: &Worker,
+        covers: &BTreeMap<JournalId, Offset>,
+    ) -> BTreeMap<JournalId, Offset> {
+        let last = worker.newest_checkpoint();
+        let is_left_out = |id: JournalId| match covers.get(&id) {
+            None => true,
+            Some(end) => end.0 == 0 && last.is_some_and(|it| it.cut_at(id).0 > 0),
+        };
+        let ids = worker.journals.values().copied();
+        let ends = ids.filter(|id| self.records_kinds() && is_left_out(*id));
+        let ends = ends.map(|id| (id, self.journals[&id].tail));
+        ends.filter(|(_, tail)| tail.0 > 0).collect()
     }
 
     /// What a new checkpoint does not need of the journals that it `covers`. A release lasts until

@@ -73,11 +73,16 @@ impl State {
         changes: &mut Vec<StoreChange>,
     ) {
         let worker = self.worker_mut(owner);
-        worker.journals.retain(|_, id| !gone.contains(id));
+        for (name, _) in worker.journals.extract_if(.., |_, id| gone.contains(id)) {
+            if worker.guest_journals.remove(&name) {
+                changes.push(StoreChange::Worker(owner));
+            }
+        }
         for checkpoint in worker.checkpoints.values_mut() {
-            let named = checkpoint.offsets.len();
+            let named = checkpoint.offsets.len() + checkpoint.left_out.len();
             checkpoint.offsets.retain(|id, _| !gone.contains(id));
-            if checkpoint.offsets.len() < named {
+            checkpoint.left_out.retain(|id, _| !gone.contains(id));
+            if checkpoint.offsets.len() + checkpoint.left_out.len() < named {
                 changes.push(StoreChange::Checkpoint(owner, checkpoint.id));
             }
         }

@@ -122,6 +122,7 @@ macro_rules! commands {
                     Self::ChangeJob(ChangeJob { step: Step::Independent(_) | Step::Stopped(_) | Step::ResumesItself(_), .. }) => ClusterVersion::CONSENT,
                     Self::ChangeJob(ChangeJob { step: Step::Finished(_), .. })
                     | Self::ReportCopy(ReportCopy { report: pb::report_copy::Report::Freeze(_), .. }) => ClusterVersion::EVENTS,
+                    Self::ChangeJob(ChangeJob { step: Step::Members(_), .. }) => ClusterVersion::KINDS,
                     $(Self::$variant(_) => ClusterVersion::$version,)*
                     Self::AllocateNode => ClusterVersion::FIRST,
                 }

@@ -1,15 +1,13 @@
 //! Registers a worker, or attaches to it.
 
-use std::collections::BTreeMap;
-
 use super::Outcome;
 use crate::{
     domain::{
-        Epoch, Rejected, TakeoverInfo, WorkerId, WorkerRef, limits::WORKERS_MAX, rejected::what,
-        takeover::FIRST_OPEN, wire::message,
+        Epoch, JournalName, Rejected, TakeoverInfo, WorkerId, WorkerKind, WorkerRef,
+        limits::WORKERS_MAX, rejected::what, takeover::FIRST_OPEN, wire::message,
     },
-    pb,
-    rules::{State, StoreChange, Worker},
+    pb::{self, KindSource},
+    rules::{State, StoreChange, Worker, kinds::Action},
 };
 
 /// Registers a new worker, or attaches to a known one.
@@ -21,6 +19,37 @@ pub struct OpenWorker {
     pub epoch: Option<Epoch>,
     /// The proposer's wall clock, in milliseconds since 1970.
     pub at_unix_ms: u64,
+    /// What the caller is. `None`: a new worker is a member of its job, and a known one stays what it is.
+    pub kind: Option<WorkerKind>,
+    /// The journal that a plain writer is about to open.
+    pub journal: Option<JournalName>,
+    /// Brings the worker back if an operator has removed it.
+    pub revive: bool,
+}
+
+impl OpenWorker {
+    /// An open by a caller that does not say what it is.
+    #[must_use]
+    pub fn new(worker: WorkerRef, epoch: Option<Epoch>, at_unix_ms: u64) -> Self {
+        Self {
+            worker,
+            epoch,
+            at_unix_ms,
+            kind: None,
+            journal: None,
+            revive: false,
+        }
+    }
+
+    fn action(&self) -> Option<Action> {
+        Some(match (self.kind?, self.epoch) {
+            (WorkerKind::Mirror, Some(_)) => Action::ReopenMirror,
+            (WorkerKind::Writer, epoch) if self.journal.is_some() => Action::Append {
+                has_epoch: epoch.is_some(),
+            },
+            (kind, _) => Action::OpenAs(kind),
+        })
+    }
 }
 
 impl State {
@@ -31,20 +60,9 @@ impl State {
         changes: &mut Vec<StoreChange>,
     ) -> Result<Outcome, Rejected> {
         if let Ok(worker) = self.worker(&open.worker) {
-            if let Some(held) = open.epoch {
-                worker.fence(held)?;
-            }
-            self.check_return(worker)?;
-            let id = worker.id;
-            if open.epoch.is_none() {
-                self.reopen_survivor(id, changes);
-                self.reset_if_left_out(id, changes);
-            }
-            let created = self.rejoin(id, changes);
-            let epoch = self.workers[&id].epoch;
-            return Ok(Outcome::WorkerOpened { epoch, created });
+            return self.attach(worker.id, open, changes);
         }
-        if open.epoch.is_some() {
+        if open.epoch.is_some() || open.revive && self.records_kinds() {
             return Err(Rejected::UnknownWorker {
                 worker: open.worker.clone(),
             });
@@ -57,34 +75,88 @@ impl State {
             });
         }
 
-        self.record_roster(&open.worker.job, changes);
-        self.note_new_worker(&open.worker.job, changes);
-        let id = WorkerId(self.counters.next_worker);
-        self.counters.next_worker += 1;
-        let epoch = self.counters.first_epoch;
-        self.register(Worker {
-            id,
-            name: open.worker.clone(),
-            epoch,
-            succession: TakeoverInfo {
-                by: FIRST_OPEN.to_owned(),
-                at_unix_ms: open.at_unix_ms,
-                log_index,
-            },
-            endpoint: None,
-            journals: BTreeMap::new(),
-            checkpoints: BTreeMap::new(),
-            retired_at_unix_ms: None,
-        });
-        changes.push(StoreChange::Worker(id));
+        let kind = self.kind_of_new(&open.worker.job, open.kind);
+        self.add_worker(
+            open.worker.clone(),
+            kind,
+            (log_index, open.at_unix_ms),
+            changes,
+        );
         Ok(Outcome::WorkerOpened {
-            epoch,
+            epoch: self.counters.first_epoch,
             created: true,
         })
     }
+
+    fn attach(
+        &mut self,
+        id: WorkerId,
+        open: &OpenWorker,
+        changes: &mut Vec<StoreChange>,
+    ) -> Result<Outcome, Rejected> {
+        let worker = &self.workers[&id];
+        if let Some(held) = open.epoch {
+            worker.fence(held)?;
+        }
+        self.check_return(worker)?;
+        if !open.revive {
+            worker.check_not_removed()?;
+        }
+        let kind = open.action().map(|it| self.check_kind(worker, it));
+        let kind = kind.transpose()?;
+
+        if open.epoch.is_none() {
+            self.reopen_survivor(id, changes);
+            self.reset_if_left_out(id, changes);
+        }
+        // Workers open their peers too, so an open does not show that the worker has joined a rollback.
+        let created = match self.records_kinds() {
+            true => self.return_to_job(id, changes),
+            false => self.rejoin(id, changes),
+        };
+        if let Some(kind) = kind {
+            self.change_kind(id, kind, changes);
+        }
+        if let Some(journal) = &open.journal
+            && open.epoch.is_none()
+            && self.records_kinds()
+        {
+            self.note_guest_journal(id, journal, changes);
+        }
+        let epoch = self.workers[&id].epoch;
+        Ok(Outcome::WorkerOpened { epoch, created })
+    }
+
+    /// Registers a worker whose name is free.
+    pub(in crate::rules) fn add_worker(
+        &mut self,
+        name: WorkerRef,
+        kind: WorkerKind,
+        (log_index, at_unix_ms): (u64, u64),
+        changes: &mut Vec<StoreChange>,
+    ) {
+        let id = WorkerId(self.counters.next_worker);
+        self.counters.next_worker += 1;
+        let succession = TakeoverInfo {
+            by: FIRST_OPEN.to_owned(),
+            at_unix_ms,
+            log_index,
+        };
+        let mut worker = Worker::new(id, name, self.counters.first_epoch, succession);
+        if self.records_kinds() {
+            (worker.kind, worker.kind_source) = (kind, KindSource::FirstOpen);
+        }
+
+        if worker.kind.is_member() {
+            self.record_roster(&worker.name.job, changes);
+            self.note_new_worker(&worker.name.job, changes);
+        }
+        self.register(worker);
+        changes.push(StoreChange::Worker(id));
+    }
 }
 
-message! { OpenWorker = pb::OpenWorker { worker, epoch, at_unix_ms } }
+message! { OpenWorker = pb::OpenWorker { worker, epoch, at_unix_ms, kind, journal, revive } }
 
 #[cfg(test)]
 mod tests {

@@ -39,6 +39,11 @@ impl State {
             if self.records_rollbacks() {
                 self.adopt_removed_lines(changes);
             }
+            if self.records_kinds() {
+                for job in Vec::from_iter(self.jobs.keys().cloned()) {
+                    self.derive_kinds(&job, changes);
+                }
+            }
             if raise.skip_epochs > 0 {
                 if self.has_bookmarks() {
                     self.abandon_rewinds(changes);

@@ -8,7 +8,7 @@ use crate::{
 };
 
 /// Retires a worker: fences it, and takes it out of the job's roster, so that the recovery line no longer waits for it. Its bytes stay
-/// for the job's retention time, in which a restore or an open brings it back.
+/// for the job's retention time, in which a restore, or an open that asks for that, brings it back.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RemoveWorker {
     /// The worker.
@@ -50,6 +50,10 @@ impl State {
         if is_in_roster {
             self.retire(id, by, changes);
         }
+        if self.records_kinds() && !self.workers[&id].is_removed_by_operator {
+            self.worker_mut(id).is_removed_by_operator = true;
+            changes.push(StoreChange::Worker(id));
+        }
         let since = self.workers[&id].retired_at_unix_ms;
         let retention = self.retention(&remove.worker.job);
         let end = since.and_then(|since| retention.end(since));
@@ -77,6 +81,16 @@ impl State {
         changes: &mut Vec<StoreChange>,
     ) -> bool {
         self.note_active(id, changes);
+        self.return_to_job(id, changes)
+    }
+
+    /// Brings a worker back if it is retired, and returns whether it was.
+    pub(in crate::rules) fn return_to_job(
+        &mut self,
+        id: WorkerId,
+        changes: &mut Vec<StoreChange>,
+    ) -> bool {
+        self.forget_left_out(id, changes);
         let was_retired = !self.workers[&id].is_in_roster();
         if was_retired {
             self.return_to_roster(id, changes);

@@ -14,7 +14,7 @@ use crate::{
     },
     pb,
     planted::{self, Bug},
-    rules::{Checkpoint, State, StoreChange, Worker},
+    rules::{Checkpoint, State, StoreChange, Worker, kinds::Action},
 };
 
 /// Raises a worker's epoch, which fences the old incarnation, and cuts its journals at the restore point.
@@ -63,6 +63,9 @@ impl State {
         }
         let id = worker.id;
         let before = self.tails(id);
+        if takeover.point != RestorePoint::Latest && worker.checkpoints.is_empty() {
+            self.check_kind(worker, Action::GoBack)?;
+        }
         let point = self.checkpoint_at(worker, takeover.point)?.cloned();
         self.check_takeover(worker, takeover, point.as_ref())?;
         let newest = worker.newest_checkpoint().map(|it| it.id);
@@ -95,7 +98,11 @@ impl State {
         }
         let worker = &self.workers[&id];
         if let Some(point) = &point {
-            journals.retain(|_, (journal, ..)| !self.is_only_saved(worker, *journal, point));
+            // A restore gives only the journals of the checkpoint.
+            journals.retain(|_, (journal, ..)| {
+                !self.is_left_alone(worker, *journal, point)
+                    && !point.left_out.contains_key(journal)
+            });
         }
         Ok(Outcome::TakenOver(TakenOver {
             epoch: worker.epoch,
@@ -183,7 +190,20 @@ impl State {
         checkpoint.ok_or_else(unknown).map(Some)
     }
 
-    /// Cuts every journal back to what `point` covers. Drops checkpoints that are later, or that need bytes which are cut off. If
+    /// Whether a rollback to `point` leaves a journal as it is, because none of it is the worker's later work.
+    fn is_left_alone(&self, worker: &Worker, id: JournalId, point: &Checkpoint) -> bool {
+        let Some(journal) = self.journals.get(&id) else {
+            return false;
+        };
+        let is_guest = worker.guest_journals.contains(&journal.name);
+        let left_out = point.left_out.get(&id);
+        self.is_only_saved(worker, id, point)
+            || is_guest && point.covered(id) == Offset::ZERO
+            // A compaction has passed that end.
+            || left_out.is_some_and(|end| journal.check_cut(*end).is_err())
+    }
+
+    /// Cuts off what a worker has written after `point`. Drops checkpoints that are later, or that need bytes which are cut off. If
     /// `point` was recognised in legacy journals, this affects only their family.
     pub(in crate::rules) fn roll_back(
         &mut self,
@@ -192,10 +212,10 @@ impl State {
         changes: &mut Vec<StoreChange>,
     ) {
         let mut scope = self.scope(id, point);
-        scope.retain(|journal| !self.is_only_saved(&self.workers[&id], *journal, point));
+        scope.retain(|journal| !self.is_left_alone(&self.workers[&id], *journal, point));
         let loses = |kept: &Checkpoint| {
             let mut scope = scope.iter();
-            scope.any(|journal| kept.covered(*journal) > point.covered(*journal))
+            scope.any(|journal| kept.covered(*journal) > point.cut_at(*journal))
         };
         let shares = |kept: &Checkpoint| {
             let mut offsets = kept.offsets.keys();
@@ -206,7 +226,7 @@ impl State {
         let dropped: Vec<_> = dropped.map(|checkpoint| checkpoint.id).collect();
         self.drop_checkpoints(id, dropped, changes);
         for journal in &scope {
-            self.cut_journal(*journal, point.covered(*journal), changes);
+            self.cut_journal(*journal, point.cut_at(*journal), changes);
             let record = self.journals.get_mut(journal).filter(|_| point.found);
             if let Some(scan) = record.and_then(|record| record.scan.as_mut()) {
                 scan.roll_back(point.id.number);

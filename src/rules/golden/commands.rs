@@ -18,12 +18,17 @@ pub(super) fn commands() -> Vec<(&'static str, Command)> {
             }),
         ),
         (
-            "open-worker",
+            "open-worker-with-kind",
             Command::OpenWorker(OpenWorker {
-                worker: worker(),
-                epoch: Some(Epoch(2)),
-                at_unix_ms: 1_700_000_000_000,
+                kind: Some(crate::domain::WorkerKind::Writer),
+                journal: "notes".parse().ok(),
+                revive: true,
+                ..OpenWorker::new(worker(), None, 1_700_000_000_000)
             }),
+        ),
+        (
+            "open-worker",
+            Command::OpenWorker(OpenWorker::new(worker(), Some(Epoch(2)), 1_700_000_000_000)),
         ),
         (
             "open-journal",

@@ -220,11 +220,7 @@ fn scanned_journal() -> Journal {
     let mut state = State::default();
     let worker: WorkerRef = "job/worker1".parse().unwrap();
     let opens = [
-        Command::OpenWorker(OpenWorker {
-            worker: worker.clone(),
-            epoch: None,
-            at_unix_ms: 1,
-        }),
+        Command::OpenWorker(OpenWorker::new(worker.clone(), None, 1)),
         Command::OpenJournal(OpenJournal {
             journal: worker.journal("app-worker1.evlog.journal".parse().unwrap()),
             kind: JournalKind::Raw,
@@ -292,6 +288,10 @@ fn records() -> Vec<(&'static str, Vec<u8>)> {
         journals: BTreeMap::new(),
         checkpoints: BTreeMap::new(),
         retired_at_unix_ms: None,
+        is_removed_by_operator: false,
+        kind: crate::domain::WorkerKind::Member,
+        kind_source: pb::KindSource::Unspecified,
+        guest_journals: Default::default(),
     };
     let retired = Worker {
         retired_at_unix_ms: Some(1_700_000_000_000),
@@ -304,11 +304,23 @@ fn records() -> Vec<(&'static str, Vec<u8>)> {
     };
     let checkpoint = Checkpoint {
         released: BTreeMap::new(),
+        left_out: BTreeMap::new(),
         id: CHECKPOINT,
         offsets: BTreeMap::from([(JournalId(5), Offset(7))]),
         log_index: 20,
         at_unix_ms: 1_700_000_000_000,
         found: true,
+    };
+    let with_kind = Worker {
+        is_removed_by_operator: true,
+        kind: crate::domain::WorkerKind::Wallaroo,
+        kind_source: pb::KindSource::Change,
+        guest_journals: ["notes".parse().unwrap()].into(),
+        ..retired.clone()
+    };
+    let with_left_out = Checkpoint {
+        left_out: BTreeMap::from([(JournalId(6), Offset(9))]),
+        ..checkpoint.clone()
     };
     let counters = Counters {
         next_worker: 2,
@@ -335,6 +347,11 @@ fn records() -> Vec<(&'static str, Vec<u8>)> {
         ("journal", value::encode_journal(&journal)),
         ("journal-scanned", value::encode_journal(&scanned_journal())),
         ("worker", value::encode_worker(&worker)),
+        ("worker-with-kind", value::encode_worker(&with_kind)),
+        (
+            "checkpoint-with-left-out",
+            value::encode_checkpoint(&with_left_out),
+        ),
         ("checkpoint", value::encode_checkpoint(&checkpoint)),
         ("member", value::encode_member(&member())),
         ("counters", value::encode_counters(counters)),

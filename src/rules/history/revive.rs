@@ -28,19 +28,17 @@ pub(crate) struct Revived {
 
 impl State {
     fn revive_worker(&mut self, owner: WorkerId, it: &Revived) {
+        let succession = TakeoverInfo {
+            by: "a host of the archived cluster".into(),
+            at_unix_ms: it.unix_ms,
+            log_index: 0,
+        };
         self.register(Worker {
-            id: owner,
-            name: it.name.clone(),
-            epoch: it.epoch,
-            succession: TakeoverInfo {
-                by: "a host of the archived cluster".into(),
-                at_unix_ms: it.unix_ms,
-                log_index: 0,
-            },
-            endpoint: None,
-            journals: Default::default(),
-            checkpoints: Default::default(),
             retired_at_unix_ms: it.retired_at_unix_ms,
+            is_removed_by_operator: it.retired_at_unix_ms.is_some(),
+            kind: crate::domain::WorkerKind::Program,
+            kind_source: pb::KindSource::FirstOpen,
+            ..Worker::new(owner, it.name.clone(), it.epoch, succession)
         });
         let control = it.stopped_by.clone().map(|by| pb::Control {
             stopped: true,

@@ -49,7 +49,7 @@ impl State {
     /// The confirmed bytes of a journal, as a reader is told.
     pub(crate) fn confirmed(&self, journal: &Journal) -> pb::Confirmed {
         let worker = self.workers.get(&journal.owner);
-        let Some(worker) = worker.filter(|it| !self.leases.contains_key(&it.id)) else {
+        let Some(worker) = worker.filter(|it| !it.is_program()) else {
             return pb::Confirmed::default();
         };
         let (job, newest) = (&worker.name.job, self.confirmed_checkpoint(worker));
@@ -60,6 +60,7 @@ impl State {
         let end = ends.fold(last, Offset::max);
 
         let has_checkpoints = !worker.checkpoints.is_empty() || self.has_checkpoints(job);
+        let has_checkpoints = has_checkpoints && worker.kind.is_member();
         pb::Confirmed {
             end: end.0,
             checkpoint: newest.map(checkpoint_id_to_pb),
@@ -86,10 +87,21 @@ impl State {
         job: &JobName,
         changes: &mut Vec<StoreChange>,
     ) {
+        self.note_unconfirmed_of(job, |_| true, changes);
+    }
+
+    /// The same for some of the job's workers.
+    pub(in crate::rules) fn note_unconfirmed_of(
+        &mut self,
+        job: &JobName,
+        is_concerned: fn(&&Worker) -> bool,
+        changes: &mut Vec<StoreChange>,
+    ) {
         if !self.records_raw_journals() {
             return;
         }
-        let ids = self.workers_of(job).flat_map(|it| it.journals.values());
+        let workers = self.workers_of(job).filter(is_concerned);
+        let ids = workers.flat_map(|it| it.journals.values());
         let raw = ids.map(|id| &self.journals[id]);
         let raw = raw.filter(|it| it.kind == JournalKind::Raw);
         let ends = Vec::from_iter(raw.map(|it| (it.id, Offset(self.confirmed(it).end))));

@@ -155,7 +155,7 @@ impl State {
     }
 
     /// Notes a rollback that the application has made by itself: its line enters a new epoch.
-    pub(super) fn note_line_moved(
+    pub(in crate::rules) fn note_line_moved(
         &mut self,
         job: &JobName,
         from: Option<CheckpointId>,

@@ -53,6 +53,7 @@ impl JobExport {
             for checkpoint in other.checkpoints.values_mut() {
                 checkpoint.offsets.clear();
                 checkpoint.released.clear();
+                checkpoint.left_out.clear();
             }
         }
         self.drop_unowned_journals();
@@ -103,7 +104,7 @@ impl JobExport {
 
             // The line may need a worker that has left since, and may not need one that has joined.
             if has(&of_line, worker.id) || worker.is_in_roster() && has_made_line {
-                worker.retired_at_unix_ms = None;
+                worker.unretire();
                 recovery.rosters.clear();
                 recovery.has_lost_line = true;
             }
@@ -162,8 +163,7 @@ impl State {
 
     /// A job's native, Wallaroo and mirrored workers.
     pub(crate) fn journaled_workers(&self, job: &JobName) -> impl Iterator<Item = &Worker> {
-        self.workers_of(job)
-            .filter(|it| !self.leases.contains_key(&it.id))
+        self.workers_of(job).filter(|it| !it.is_program())
     }
 
     /// The job's records without any worker.
@@ -260,7 +260,11 @@ impl State {
             // The old log's indexes mean nothing here.
             worker.succession.log_index = 0;
             for checkpoint in worker.checkpoints.values_mut() {
-                for offsets in [&mut checkpoint.offsets, &mut checkpoint.released] {
+                for offsets in [
+                    &mut checkpoint.offsets,
+                    &mut checkpoint.released,
+                    &mut checkpoint.left_out,
+                ] {
                     let known = offsets.iter();
                     let known = known.filter_map(|(id, at)| Some((journals.get(id)?.id, *at)));
                     *offsets = known.collect();
@@ -281,6 +285,7 @@ impl State {
         // An unfinished rewind has ended with the lost cluster.
         it.recovery.partial_rewinds.retain(|it| !it.is_open);
         self.change_recovery(&it.job, changes, |recovery| *recovery = it.recovery);
+        self.derive_kinds(&it.job, changes);
 
         let own = self.workers_of(&it.job).map(|it| JobId(it.id.0)).min();
         let settings = [

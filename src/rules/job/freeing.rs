@@ -46,7 +46,7 @@ impl State {
 
     /// How much the job frees at most once this worker has made its next checkpoints.
     pub(crate) fn bytes_awaiting(&self, worker: &Worker) -> u64 {
-        if self.lease(worker.id).is_some() {
+        if worker.is_program() {
             return 0;
         }
         let job = &worker.name.job;

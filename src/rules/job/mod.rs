@@ -1,6 +1,7 @@
 //! A job as a whole: the facts that no single worker's record has.
 //!
 //! ```text
+//! members      declares the members of a library's job
 //! rosters      which workers a complete checkpoint consists of
 //! discards     which checkpoints were rolled back, and must never be confirmed
 //! spent        the discarded ids, which no worker may use again
@@ -31,6 +32,7 @@ mod export;
 mod fenced;
 mod finished;
 mod freeing;
+mod members;
 mod partial_rewinds;
 mod removal;
 mod rewind;
@@ -196,11 +198,11 @@ impl State {
     /// A job's workers of `run` that are not retired.
     pub(crate) fn programs_of(&self, job: &JobName) -> impl Iterator<Item = &Worker> {
         self.workers_of(job)
-            .filter(|it| it.is_in_roster() && self.leases.contains_key(&it.id))
+            .filter(|it| it.is_in_roster() && it.is_program())
     }
 
     /// The workers that the recovery line waits for.
-    fn roster_of(&self, job: &JobName) -> impl Iterator<Item = &Worker> {
+    pub(in crate::rules) fn roster_of(&self, job: &JobName) -> impl Iterator<Item = &Worker> {
         self.workers_of(job).filter(|it| self.line_waits_for(it))
     }
 

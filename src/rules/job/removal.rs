@@ -2,7 +2,7 @@
 //!
 //! A removal retires all workers, and sets the job's rosters aside. That ends the recovery line, so
 //! that new workers can take the job's name. The removed job comes back as a whole: by a rollback,
-//! or as soon as one of its workers is opened or restored. A single worker would otherwise
+//! or as soon as one of its members is revived or restored. A single worker would otherwise
 //! complete checkpoints that lack the state of the others. Once new workers have taken the name,
 //! only a rollback brings the removed job back.
 
@@ -121,11 +121,13 @@ impl State {
         });
         let workers = self.members_of(job);
 
+        let is_choice_recorded = self.records_kinds();
         let present = self.workers_of(job).filter(|it| it.is_in_roster());
         for id in sorted(present.map(|it| it.id)) {
             let (worker, of_job) = self.checkpoints_mut(id);
             of_job.remove_worker(worker);
             worker.retired_at_unix_ms = Some(by.at_unix_ms);
+            worker.is_removed_by_operator = is_choice_recorded;
             self.fence_worker(id, by.clone(), changes);
         }
 
@@ -192,7 +194,7 @@ impl State {
             .or(recorded.filter(|_| self.records_rollbacks()))
     }
 
-    /// The workers that make up a job, also a removed one. Workers of `run` do not count.
+    /// The members of a job, also of a removed one.
     pub(crate) fn members_of(&self, job: &JobName) -> Vec<WorkerId> {
         let recovery = self.recovery(job);
         let roster = sorted(self.roster_of(job).map(|it| it.id));
@@ -207,7 +209,8 @@ impl State {
             _ => return roster,
         };
         let kept = members.iter().filter(|it| self.workers.contains_key(it));
-        kept.copied().collect()
+        let is_member = |id: &WorkerId| self.is_member(*id) || !self.records_kinds();
+        kept.copied().filter(is_member).collect()
     }
 
     /// The checkpoint at which a job without a recovery line would come back.
@@ -308,7 +311,7 @@ impl State {
         for id in removal.workers.clone() {
             if self.workers.get(&id).is_some_and(|it| !it.is_in_roster()) {
                 let (worker, of_job) = self.checkpoints_mut(id);
-                worker.retired_at_unix_ms = None;
+                worker.unretire();
                 of_job.add_worker(worker);
                 changes.push(StoreChange::Worker(id));
             }

@@ -5,11 +5,11 @@ use std::ops::Bound::{Excluded, Unbounded};
 use super::{Discard, Recovery, Refusal, Removal, Roster, Savepoint, has, sorted};
 use crate::{
     domain::{
-        CheckpointId, JobName, Offset, Rejected, TakeoverInfo, WorkerId,
+        CheckpointId, JobName, Offset, Rejected, TakeoverInfo, WorkerId, WorkerKind,
         wire::{checkpoint_id_from_pb, message},
     },
-    pb,
-    rules::{State, StoreChange, Worker},
+    pb::{self, KindSource},
+    rules::{State, StoreChange, Worker, kinds::Action},
 };
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,7 +20,7 @@ pub(crate) struct Rollback {
     pub(crate) rollback_epoch: u64,
     /// The workers that the checkpoint consists of.
     pub(crate) workers: Vec<WorkerId>,
-    /// Those of them that nobody has restored or opened since.
+    /// Those of them that nobody has restored, and that have not written since.
     pub(crate) waiting: Vec<WorkerId>,
     /// The workers that had joined after the checkpoint.
     pub(crate) retired: Vec<WorkerId>,
@@ -47,6 +47,12 @@ impl State {
     ) -> Result<Rollback, Refusal> {
         let last = self.recovery(job).rollback.as_ref();
         let named = self.named_checkpoint(job, target)?;
+        // The start of a worker asks with its name.
+        let is_asker = |it: &&Worker| Some(it.name.worker.as_str()) == target.worker.as_deref();
+        if let Some(asker) = self.workers_of(job).find(is_asker) {
+            asker.check_not_removed()?;
+            self.check_kind(asker, Action::GoBack)?;
+        }
         let failed = target.failed_rollback_epoch;
         if let Some(last) = last.filter(|it| failed.is_some_and(|own| own < it.rollback_epoch)) {
             // A restore at that rollback's checkpoint would now discard confirmed ones.
@@ -97,7 +103,10 @@ impl State {
         let workers = sorted(kept.clone().map(|it| it.id));
         let mut present = sorted(self.roster_of(job).map(|it| it.id));
         let removed = removal.into_iter().flat_map(|it| &it.workers);
-        present.extend(removed.filter(|it| self.workers.contains_key(it)));
+        let is_kept = |id: &&WorkerId| {
+            self.workers.contains_key(id) && (self.is_member(**id) || !self.records_kinds())
+        };
+        present.extend(removed.filter(is_kept));
         Ok(Rollback {
             checkpoint,
             rollback_epoch: rollback_epoch.ok_or_else(|| {
@@ -280,11 +289,7 @@ impl State {
             None => self.workers_at(job, id, recovery.recorded_workers(id).or(of_saved)),
         };
         workers.extend(saved.into_iter().flat_map(|it| &it.workers));
-        let workers = sorted(
-            workers
-                .into_iter()
-                .filter(|it| !self.leases.contains_key(it)),
-        );
+        let workers = sorted(workers.into_iter().filter(|it| self.is_member(*it)));
 
         let mut kept = workers
             .iter()
@@ -353,7 +358,7 @@ impl State {
         // The other workers keep their bytes for now: they may have nothing to do with the job.
         let others = self.workers_of(job).filter(|it| {
             !has(&plan.workers, it.id)
-                && !self.leases.contains_key(&it.id)
+                && it.kind.is_member()
                 && !self.is_spared(it, removal.as_ref())
                 && (it.is_in_roster() || newest(it) > plan.checkpoint)
         });
@@ -389,7 +394,7 @@ impl State {
                 state.fence_worker(*id, by.clone(), changes);
             }
             for id in &plan.retired {
-                state.retire(*id, by.clone(), changes);
+                state.leave_by_rollback(*id, by, changes);
             }
         });
 
@@ -397,7 +402,7 @@ impl State {
         let left_out = sorted(
             earlier
                 .filter(|it| self.workers.contains_key(it))
-                .chain(others),
+                .chain(others.into_iter().filter(|it| self.is_member(*it))),
         );
         self.change_recovery(job, changes, |it| {
             // The workers that were retired above belong to none of a returning job's checkpoints.
@@ -409,6 +414,25 @@ impl State {
             it.reopened_line = None;
             it.note_running();
         });
+    }
+
+    /// Takes a worker out that has joined after the rollback's checkpoint. One that was a plain writer before
+    /// is that again, because the bytes of a retired worker expire.
+    fn leave_by_rollback(
+        &mut self,
+        id: WorkerId,
+        by: &TakeoverInfo,
+        changes: &mut Vec<StoreChange>,
+    ) {
+        let worker = &self.workers[&id];
+        let has_older_bytes =
+            matches!(worker.kind_source, KindSource::Upgrade | KindSource::Change);
+        if has_older_bytes && worker.checkpoints.is_empty() {
+            self.change_kind(id, WorkerKind::Writer, changes);
+            self.fence_worker(id, by.clone(), changes);
+        } else {
+            self.retire(id, by.clone(), changes);
+        }
     }
 
     fn drop_checkpoints_after(
@@ -431,7 +455,10 @@ impl State {
             return self.roll_back(id, &point, changes);
         }
         self.drop_checkpoints_after(id, None, changes);
-        for journal in self.workers[&id].journals.clone().into_values() {
+        let worker = &self.workers[&id];
+        let mut own = worker.journals.clone();
+        own.retain(|name, _| !worker.guest_journals.contains(name));
+        for journal in own.into_values() {
             self.cut_journal(journal, Offset::ZERO, changes);
         }
     }
@@ -443,7 +470,7 @@ impl State {
         changes: &mut Vec<StoreChange>,
     ) {
         let worker = &self.workers[&id];
-        if has(&self.recovery(&worker.name.job).left_out, id) && !self.leases.contains_key(&id) {
+        if self.recovery(&worker.name.job).is_left_out(id) && worker.kind.is_member() {
             self.cut_back(id, newest(worker), changes);
             changes.extend(
                 self.workers[&id]
@@ -455,18 +482,37 @@ impl State {
         }
     }
 
-    /// Notes that a worker was restored or opened.
+    /// Notes that a worker was restored or has written, so that the last rollback no longer waits for it.
     pub(in crate::rules) fn note_active(&mut self, id: WorkerId, changes: &mut Vec<StoreChange>) {
         let job = &self.workers[&id].name.job;
-        let recovery = self.recovery(job);
-        if has(&recovery.left_out, id) || recovery.rollback.iter().any(|it| has(&it.waiting, id)) {
+        let mut rollback = self.recovery(job).rollback.iter();
+        if rollback.any(|it| has(&it.waiting, id)) {
             self.change_recovery(&job.clone(), changes, |recovery| {
-                recovery.left_out.retain(|it| *it != id);
                 if let Some(rollback) = &mut recovery.rollback {
                     rollback.waiting.retain(|it| *it != id);
                 }
             });
         }
+    }
+
+    /// Notes that a worker keeps the bytes that it has now, although a rollback has retired it.
+    pub(in crate::rules) fn forget_left_out(
+        &mut self,
+        id: WorkerId,
+        changes: &mut Vec<StoreChange>,
+    ) {
+        let job = &self.workers[&id].name.job;
+        if self.recovery(job).is_left_out(id) {
+            self.change_recovery(&job.clone(), changes, |it| {
+                it.left_out.retain(|it| *it != id)
+            });
+        }
+    }
+}
+
+impl Recovery {
+    pub(in crate::rules) fn is_left_out(&self, worker: WorkerId) -> bool {
+        has(&self.left_out, worker)
     }
 }
 

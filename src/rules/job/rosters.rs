@@ -83,7 +83,7 @@ impl State {
             .filter(|it| recorded.is_none() || it.checkpoints.contains_key(&id));
         let recorded = recorded.into_iter().flatten().copied();
         let all = recorded.chain(present.map(|it| it.id));
-        sorted(all.filter(|it| !self.leases.contains_key(it)))
+        sorted(all.filter(|it| self.is_member(*it)))
     }
 
     /// Whether the recovery line or a savepoint needs a retired worker of a job that goes on.
@@ -145,7 +145,7 @@ impl State {
         }
 
         let (worker, of_job) = self.checkpoints_mut(id);
-        worker.retired_at_unix_ms = None;
+        worker.unretire();
         of_job.add_worker(worker);
     }
 

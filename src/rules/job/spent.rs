@@ -48,7 +48,7 @@ impl State {
         let job = &worker.name.job.clone();
         let recovery = self.recovery(job);
         let newest = worker.newest_checkpoint().filter(|it| !it.found);
-        let counts = self.needs_consent() && !self.leases.contains_key(&id);
+        let counts = self.needs_consent() && worker.kind.is_member();
         let newest = newest.map(|it| it.id).filter(|_| counts);
         let Some(up_to) = newest.filter(|_| newest > recovery.spent_up_to(id)) else {
             return;

@@ -42,6 +42,7 @@ impl State {
             };
             let checkpoint = Checkpoint {
                 released: BTreeMap::new(),
+                left_out: BTreeMap::new(),
                 id: entry.id,
                 offsets: self.covered_by(&family, entry, (log, end)),
                 log_index,
@@ -61,6 +62,7 @@ impl State {
             if known.contains_key(&entry.id) {
                 continue; // of another application's journals
             }
+            self.note_found_checkpoint(family.owner, changes);
             self.add_checkpoint(family.owner, checkpoint, changes);
             self.retire_departed(family.owner, (log_index, at_unix_ms), changes);
         }

@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// What a fenced instance is told, and `worker list` shows.
-const DEPARTURE: &str = "its clean shutdown, after which the job went on";
+pub(in crate::rules) const DEPARTURE: &str = "its clean shutdown, after which the job went on";
 
 /// A worker of the same job and application.
 struct Colleague<'a> {

@@ -13,3 +13,5 @@ mod journals;
 mod membership;
 mod passed_parts;
 pub(crate) mod scan;
+
+pub(super) use membership::DEPARTURE;

@@ -149,7 +149,8 @@ impl State {
             self.note_dropped((&job, owner), &dropped, line, changes);
             self.release_saved(&removed, changes);
             if unconfirms {
-                self.note_unconfirmed(&job, changes);
+                let is_cut = |it: &&Worker| it.kind.is_member() || it.is_program();
+                self.note_unconfirmed_of(&job, is_cut, changes);
             }
         }
     }

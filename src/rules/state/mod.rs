@@ -269,9 +269,7 @@ impl State {
     pub(in crate::rules) fn register(&mut self, worker: Worker) {
         let job = self.jobs.entry(worker.name.job.clone()).or_default();
         job.workers.insert(worker.name.worker.clone(), worker.id);
-        if worker.is_in_roster() {
-            job.checkpoints.add_worker(&worker);
-        }
+        job.checkpoints.register(&worker);
         job.endpoint_changes += worker.endpoint_generation();
         self.workers.insert(worker.id, worker);
     }

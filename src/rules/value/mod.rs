@@ -27,10 +27,11 @@ use crate::{
         },
     },
     domain::{
-        ClusterVersion, Epoch, FencingToken, JobId, JournalId, Offset, WorkerId, WorkerRef, Writer,
-        wire::required,
+        ClusterVersion, Epoch, FencingToken, JobId, JournalId, Offset, WorkerId, WorkerKind,
+        WorkerRef, Writer,
+        wire::{Field, required},
     },
-    pb,
+    pb::{self, KindSource},
     rules::{Checkpoint, JobRecord, Journal, Member, Worker, lease::Lease, state::Counters},
 };
 use crate::{
@@ -215,6 +216,10 @@ pub(crate) fn encode_leased_worker(worker: &Worker, lease: Option<&Lease>) -> Ve
         endpoint: worker.endpoint.as_ref().map(endpoint_to_pb),
         retired_at_unix_ms: worker.retired_at_unix_ms,
         lease: lease.cloned().map(Into::into),
+        kind: (worker.kind_source != KindSource::Unspecified).then(|| worker.kind.to_pb()),
+        kind_source: worker.kind_source.into(),
+        is_removed_by_operator: worker.is_removed_by_operator,
+        guest_journals: worker.guest_journals.iter().map(Field::to_pb).collect(),
     };
     seal(&stored.encode_to_vec())
 }
@@ -226,7 +231,16 @@ pub(crate) fn encode_leased_worker(worker: &Worker, lease: Option<&Lease>) -> Ve
 pub(crate) fn decode_worker(raw: Bytes) -> Result<Worker, CodecError> {
     let stored: pb::StoredWorker = parse(WORKER, raw)?;
     let bad = |e| CodecError::damaged(WORKER, e);
+    let kind: Option<WorkerKind> = Field::from_pb(stored.kind)?;
+    let guest_journals = stored.guest_journals.iter().map(|it| it.parse());
     Ok(Worker {
+        kind: kind.unwrap_or(match stored.lease {
+            Some(_) => WorkerKind::Program,
+            None => WorkerKind::Member,
+        }),
+        kind_source: stored.kind_source(),
+        is_removed_by_operator: stored.is_removed_by_operator,
+        guest_journals: guest_journals.collect::<Result<_, _>>().map_err(bad)?,
         id: WorkerId(stored.id),
         name: WorkerRef {
             job: stored.job.parse().map_err(bad)?,
@@ -315,6 +329,7 @@ pub(crate) fn encode_checkpoint(checkpoint: &Checkpoint) -> Vec<u8> {
         at_unix_ms: checkpoint.at_unix_ms,
         found: checkpoint.found,
         released: offsets_to_pb(&checkpoint.released),
+        left_out: offsets_to_pb(&checkpoint.left_out),
     };
     seal(&stored.encode_to_vec())
 }
@@ -347,6 +362,7 @@ pub(crate) fn decode_checkpoint(raw: Bytes) -> Result<Checkpoint, CodecError> {
         at_unix_ms: stored.at_unix_ms,
         found: stored.found,
         released: offsets_from_pb(stored.released),
+        left_out: offsets_from_pb(stored.left_out),
     })
 }
 

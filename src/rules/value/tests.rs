@@ -128,14 +128,9 @@ fn workers() -> impl Strategy<Value = Worker> {
     let endpoint = proptest::option::of(samples::endpoint());
     (numbers, samples::worker(), samples::succession(), endpoint).prop_map(
         |((id, epoch, retired_at_unix_ms), name, succession, endpoint)| Worker {
-            id: WorkerId(id),
-            name,
-            epoch: Epoch(epoch),
-            succession,
             endpoint,
-            journals: BTreeMap::new(),
-            checkpoints: BTreeMap::new(),
             retired_at_unix_ms,
+            ..Worker::new(WorkerId(id), name, Epoch(epoch), succession)
         },
     )
 }
@@ -150,6 +145,7 @@ fn checkpoints() -> impl Strategy<Value = Checkpoint> {
     (samples::checkpoint_id(), offsets, numbers, any::<bool>()).prop_map(
         |(id, offsets, (log_index, at_unix_ms), found)| Checkpoint {
             released: BTreeMap::new(),
+            left_out: BTreeMap::new(),
             id,
             offsets,
             log_index,

@@ -344,11 +344,18 @@ impl Deployment<'_> {
         if status.now_unix_ms > 0 && ahead >= BACKDATED {
             problems.add(Plan::HERE, format!("its clock is {} ahead of the cluster's, so new certificates would not be valid yet; set the clock that is wrong", span(ahead.as_secs())));
         }
-        if stat.lease.is_none() && stat.journals > 0 {
+        if !stat.is_program() && stat.journals > 0 {
             problems.add(
                 &worker.to_string(),
                 "this worker exists, but is not a worker of `dos-cluster run`; choose another \
                  name",
+            );
+        }
+        if stat.retired_at_unix_ms.is_some() {
+            let worker = worker.clone();
+            problems.add(
+                &worker.to_string(),
+                crate::domain::Rejected::WorkerRemoved { worker }.to_string(),
             );
         }
         if line.imports && stat.bytes == 0 && hosts.iter().filter(|it| it.has_files).count() != 1 {

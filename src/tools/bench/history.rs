@@ -307,7 +307,8 @@ impl<'a> Overwriter<'a> {
         // What the lost machine had still to write does not hold up another one's disk.
         let disk = FileSystem::of(lost).and_then(|disk| disk.sync());
         disk.map_err(|e| exit::cannot("sync", lost, &e))?;
-        let options = RestoreOptions::new(worker.clone(), to, "bench");
+        let mut options = RestoreOptions::new(worker.clone(), to, "bench");
+        options.consent.fence_primary = true;
         let report = self.client.restore(options, &|_| {}).await?;
         let options = JournaledDirOptions::default();
         self.dir = JournaledDir::open(&self.client, worker, to, options).await?;

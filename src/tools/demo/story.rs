@@ -347,6 +347,8 @@ impl Stage<'_> {
             "dos-cluster demo",
         );
         options.point = RestorePoint::Line;
+        // The demo has killed the worker, so the servers need not watch for a sign of life.
+        options.consent.fence_primary = true;
         options.range_bytes = 256 << 10; // small enough that each survivor has a part in it
         let report = self.client.restore(options, &|_| {}).await?;
         let restored: u64 = report.journals.iter().map(|journal| journal.bytes).sum();

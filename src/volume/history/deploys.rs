@@ -77,7 +77,7 @@ impl Client {
         match self
             .stat_worker(worker)
             .await?
-            .is_some_and(|it| it.lease.is_some())
+            .is_some_and(|it| it.is_program())
         {
             true => self.record_deploy(worker, step).await,
             false => Ok(()),

@@ -30,7 +30,7 @@ pub fn among<'a>(
         .filter_map(|it| Some(&volume::source(it)?.volume_handle))
         .collect();
     let is_orphan = |(worker, stat): &(WorkerRef, WorkerStat)| {
-        stat.lease.is_some()
+        stat.is_program()
             && stat.bytes > 0
             && volume::claim_of(worker).is_some()
             && !handles.contains(&worker.to_string())

@@ -222,7 +222,7 @@ impl Client {
         }
         let listed = self.list_workers(Some(job), Floor::Linearizable).await?;
         let mut workers = listed.workers;
-        workers.retain(|it| it.lease.is_none());
+        workers.retain(|it| it.worker_kind().is_member());
         Box::pin(check_line(self, job, &workers)).await
     }
 }
@@ -247,10 +247,8 @@ async fn check_line(
             continue;
         };
         for (name, newest) in workers.iter().filter(|it| !recorded.names(&it.0)) {
-            let listed = journals_of(client, name).await?;
             // One that is left from an earlier run may have a higher id.
-            if *newest != Some(reached) && same_application((first, &own), name, &listed).is_some()
-            {
+            if *newest != Some(reached) {
                 // The line of a removed job does not move any more.
                 let cure = if is_removed {
                     format!(
@@ -266,7 +264,7 @@ async fn check_line(
                     what: format!("take job {job} back to its recovery line"),
                     why: format!(
                         "the recovery line still waits for {name}, although Wallaroo's initializer \
-                         no longer lists it as a worker. The other workers have reached checkpoint \
+                         does not list it as a worker. The other workers have reached checkpoint \
                          {reached}, and would lose that progress: run {cure}{or}"
                     ),
                 });

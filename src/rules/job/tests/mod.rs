@@ -1,4 +1,5 @@
 mod consent;
+mod kinds;
 mod output;
 mod removals;
 mod survivors;

@@ -432,11 +432,11 @@ impl Step {
         let world = model.world();
         let at_unix_ms = u64::from(fill);
         let command = match self {
-            Self::OpenWorker(worker, held) => Command::OpenWorker(OpenWorker {
-                worker: worker_ref(*worker),
-                epoch: held.map(|held| world.epoch(*worker, held)),
+            Self::OpenWorker(worker, held) => Command::OpenWorker(OpenWorker::new(
+                worker_ref(*worker),
+                held.map(|held| world.epoch(*worker, held)),
                 at_unix_ms,
-            }),
+            )),
             Self::OpenJournal(worker, journal, kind, held, expected, (over, opener)) => {
                 Command::OpenJournal(OpenJournal {
                     journal: worker_ref(*worker).journal(journal_name(*journal)),

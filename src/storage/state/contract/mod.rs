@@ -202,11 +202,7 @@ impl Driver {
     }
 
     pub(super) fn open_journal(&mut self, name: &str) -> JournalId {
-        self.apply(&Command::OpenWorker(OpenWorker {
-            worker: worker(),
-            epoch: None,
-            at_unix_ms: 1,
-        }));
+        self.apply(&Command::OpenWorker(OpenWorker::new(worker(), None, 1)));
         let epoch = self.model.state.worker(&worker()).unwrap().epoch;
         let outcome = self.apply(&Command::OpenJournal(OpenJournal {
             journal: worker().journal(name.parse().unwrap()),

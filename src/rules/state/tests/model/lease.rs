@@ -52,10 +52,12 @@ impl ToldLease {
 
 /// How the first `run` of a worker opens it.
 fn first_open(change: &ChangeLease) -> Option<OpenWorker> {
-    (change.action == Action::Acquire(0)).then(|| OpenWorker {
-        worker: change.worker.clone(),
-        epoch: change.epoch,
-        at_unix_ms: change.runner.seen_unix_ms,
+    (change.action == Action::Acquire(0)).then(|| {
+        OpenWorker::new(
+            change.worker.clone(),
+            change.epoch,
+            change.runner.seen_unix_ms,
+        )
     })
 }
 
