@@ -417,6 +417,17 @@ pub enum Rejected {
         /// The newest checkpoint that this cluster has of the worker, or else of its job.
         known: Option<CheckpointId>,
     },
+    /// The operator has given up the worker's later writes, and the caller may be about to send them again.
+    #[error(
+        "worker {worker} cannot write: the cluster was restored to an earlier state on purpose, \
+         and a process that has survived may have later data. To go on with the restored state, end \
+         that process, and run `dos-cluster restore` for the worker or its job. To accept what the \
+         process sends, run `dos-cluster worker takeover {worker}`"
+    )]
+    Abandoned {
+        /// The worker.
+        worker: WorkerRef,
+    },
 }
 
 /// Names the checkpoints after `after`, up to `newest`.

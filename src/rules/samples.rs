@@ -468,6 +468,7 @@ fn rejected_by_job() -> impl Strategy<Value = Rejected> {
                 remaining_ms: two,
             },
             Rejected::NotInLine { worker: worker() },
+            Rejected::Abandoned { worker: worker() },
             Rejected::OfRemovedJob { worker: worker() },
             Rejected::CheckpointBeforeLine {
                 worker: worker(),

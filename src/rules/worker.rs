@@ -11,6 +11,7 @@ use crate::{
         rejected::Rejected,
         token::Epoch,
     },
+    pb,
     planted::{self, Bug},
 };
 
@@ -33,6 +34,10 @@ pub struct Worker {
     pub checkpoints: BTreeMap<CheckpointId, Checkpoint>,
     /// When it was retired, in milliseconds since 1970. Its bytes are still there, but its job does not wait for it any more.
     pub retired_at_unix_ms: Option<u64>,
+    /// The stops of its job that have fenced it, if nothing else has since.
+    pub stops: Option<pb::Stops>,
+    /// The operator has restored the cluster to an earlier state, and has not restored the worker or taken it over since.
+    pub is_abandoned: bool,
 }
 
 impl Worker {

@@ -40,6 +40,7 @@ reasons! {
     ForeignIncarnation(node),
     UnknownMember(node),
     NotInLine(worker),
+    Abandoned(worker),
     OfRemovedJob(worker);
     WrongKind { journal, has, wanted },
     EpochFenced { worker, held, current, succession },

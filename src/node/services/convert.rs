@@ -58,6 +58,13 @@ pub(super) fn worker_stat(state: &State, worker: &Worker, now: u64) -> pb::Worke
         went_back: worker.epoch.era() < state.counters().first_epoch.era(),
         part_of_line: state.line_with(worker).map(checkpoint_id_to_pb),
         rolled_back_from_epoch: state.rolled_back_from(worker).map(|it| it.0),
+        stops: state.stops_of(worker),
+        is_abandoned: worker.is_abandoned,
+        stopped_by: state
+            .recovery(&worker.name.job)
+            .stop
+            .as_ref()
+            .map(|it| it.by.clone()),
         lease: state.lease(worker.id).cloned().map(|mut lease| {
             lease.drop_silent(now);
             lease.into()

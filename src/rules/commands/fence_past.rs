@@ -80,7 +80,8 @@ impl State {
     /// Keeps the survivors from uploading what they have beyond this cluster's state.
     ///
     /// The workers of `run` go on from their restored files, as if a host without a copy had taken
-    /// them over. So hosts of every release keep a newer copy to themselves.
+    /// them over. So hosts of every release keep a newer copy to themselves. Any other worker may
+    /// send its bytes without naming its old epoch, so it cannot write until it is taken over.
     fn abandon_later_changes(&mut self, by: &TakeoverInfo, changes: &mut Vec<StoreChange>) {
         self.counters.abandoned_below = self.counters.first_epoch;
         for (id, mut lease) in self.leases.clone() {
@@ -93,6 +94,16 @@ impl State {
                 is_complete: false,
             });
             self.put_lease(id, lease);
+        }
+
+        if !self.records_choices() {
+            return;
+        }
+        for id in Vec::from_iter(self.workers.keys().copied()) {
+            if !self.leases.contains_key(&id) {
+                self.worker_mut(id).is_abandoned = true;
+                changes.push(StoreChange::Worker(id));
+            }
         }
     }
 

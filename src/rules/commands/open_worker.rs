@@ -75,6 +75,8 @@ impl State {
             journals: BTreeMap::new(),
             checkpoints: BTreeMap::new(),
             retired_at_unix_ms: None,
+            stops: None,
+            is_abandoned: false,
         });
         changes.push(StoreChange::Worker(id));
         Ok(Outcome::WorkerOpened {

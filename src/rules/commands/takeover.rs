@@ -83,6 +83,7 @@ impl State {
             self.replace_endpoint(id, addresses, &takeover.by, takeover.at_unix_ms);
         }
         self.rejoin(id, changes);
+        self.worker_mut(id).is_abandoned = false;
         let info = TakeoverInfo {
             by: bounded(&takeover.by),
             at_unix_ms: takeover.at_unix_ms,
@@ -228,6 +229,7 @@ impl State {
         let worker = self.worker_mut(owner);
         worker.epoch = Epoch(worker.epoch.0 + 1).max(first_epoch);
         worker.succession = by;
+        worker.stops = None;
         changes.push(StoreChange::Worker(owner));
         let worker = &self.workers[&owner];
         let mut fenced = BTreeMap::new();

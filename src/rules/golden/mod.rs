@@ -292,6 +292,8 @@ fn records() -> Vec<(&'static str, Vec<u8>)> {
         journals: BTreeMap::new(),
         checkpoints: BTreeMap::new(),
         retired_at_unix_ms: None,
+        stops: None,
+        is_abandoned: false,
     };
     let retired = Worker {
         retired_at_unix_ms: Some(1_700_000_000_000),

@@ -41,6 +41,8 @@ impl State {
             journals: Default::default(),
             checkpoints: Default::default(),
             retired_at_unix_ms: it.retired_at_unix_ms,
+            stops: None,
+            is_abandoned: false,
         });
         let control = it.stopped_by.clone().map(|by| pb::Control {
             stopped: true,

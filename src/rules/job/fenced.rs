@@ -5,7 +5,10 @@
 
 use super::{Refusal, has};
 use crate::{
-    domain::{CheckpointId, Epoch, JobName, TakeoverInfo, WorkerId, WorkerName, wire::message},
+    domain::{
+        CheckpointId, Epoch, JobName, TakeoverInfo, WorkerId, WorkerName, takeover::FIRST_OPEN,
+        wire::message,
+    },
     pb,
     rules::{State, StoreChange, Worker},
 };
@@ -37,6 +40,20 @@ impl State {
     /// instance with that epoch or a later one, so such an instance may resume.
     pub(crate) fn rolled_back_from(&self, worker: &Worker) -> Option<Epoch> {
         self.fenced(worker)?.rolled_back_from
+    }
+
+    /// The stops that have fenced a worker, if nothing else has since. Unlike a rollback they have
+    /// cut nothing, so an instance from before them may go on with its own data.
+    pub(crate) fn stops_of(&self, worker: &Worker) -> Option<pb::Stops> {
+        // Release 0.7.0 has recorded stops only together with rollbacks.
+        let has_no_rollback = self.recovery(&worker.name.job).rollback.is_none();
+        let from = self.rolled_back_from(worker).filter(|_| has_no_rollback);
+        let stops = worker.stops.or(from.map(|it| pb::Stops {
+            from_epoch: it.0,
+            is_first_epoch: false,
+        }));
+        // An instance of a lost cluster may have written more than this cluster has.
+        stops.filter(|it| Epoch(it.from_epoch).era() == worker.epoch.era())
     }
 
     /// Whether the job's rollback has returned a worker to this checkpoint, and left it there.
@@ -77,6 +94,11 @@ impl State {
             is_by_stop: false,
         };
         let mut fenced: Vec<_> = before.into_iter().map(record).collect();
+        if self.records_choices() {
+            // The records of the workers that were just fenced no longer count.
+            let others = self.workers_of(job).filter_map(|it| self.fenced(it));
+            fenced.extend(others.filter(|it| it.is_by_stop).cloned());
+        }
         fenced.sort_by(|a, b| a.name.cmp(&b.name));
         self.change_recovery(job, changes, |it| it.fenced = fenced);
     }
@@ -91,12 +113,20 @@ impl State {
     ) {
         let rollback = self.recovery(job).rollback.as_ref();
         let is_waiting = |id| rollback.is_some_and(|it| has(&it.waiting, id));
-        let running = self.roster_of(job).filter(|it| !is_waiting(it.id));
+        let running = self.stoppable_workers(job).filter(|it| !is_waiting(it.id));
         let running = running.map(|it| (it.id, self.rolled_back_from(it).unwrap_or(it.epoch)));
 
         let mut fenced = Vec::new();
         for (id, from) in running.collect::<Vec<_>>() {
-            self.fence_worker(id, by.clone(), changes);
+            let worker = &self.workers[&id];
+            let stops = self.stops_of(worker).unwrap_or(pb::Stops {
+                from_epoch: worker.epoch.0,
+                is_first_epoch: worker.succession.by == FIRST_OPEN,
+            });
+            self.fence_keeping_survivor(id, by, changes);
+            if self.records_choices() {
+                self.worker_mut(id).stops = Some(stops);
+            }
             fenced.push(FencedWorker {
                 name: self.workers[&id].name.worker.clone(),
                 epoch: self.workers[&id].epoch,

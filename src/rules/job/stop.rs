@@ -1,14 +1,26 @@
 //! `job stop` and `job start`.
 //!
-//! A stop changes no data. It fences the workers, and tells the programs of `run` to end.
+//! A stop changes no data. It fences the workers, and tells the programs of `run` to end. It is no
+//! takeover: each worker records the stops that have fenced it, so that its instance can go on.
 
 use super::Refusal;
 use crate::{
-    domain::{JobName, Rejected, TakeoverInfo},
+    domain::{ClusterVersion, JobName, Rejected, TakeoverInfo},
     rules::{ControlProgram, State, StoreChange, Worker},
 };
 
 impl State {
+    /// Whether the servers tell a stop from a takeover, and hold all workers to a chosen state.
+    pub(in crate::rules) fn records_choices(&self) -> bool {
+        self.version() >= ClusterVersion::CHOICES
+    }
+
+    /// The workers that a stop fences: all that are not retired, except the programs of `run`.
+    pub(super) fn stoppable_workers(&self, job: &JobName) -> impl Iterator<Item = &Worker> {
+        self.workers_of(job)
+            .filter(|it| it.is_in_roster() && !self.leases.contains_key(&it.id))
+    }
+
     /// Refuses the writes of a stopped job. A program of `run` may still send its last changes.
     pub(in crate::rules) fn check_not_stopped(&self, worker: &Worker) -> Result<(), Rejected> {
         match self.leases.contains_key(&worker.id) {
@@ -63,7 +75,7 @@ impl State {
             }
             self.change_recovery(job, changes, |it| it.stop = stopped.then(|| by.clone()));
             // The programs have events of their own.
-            if self.roster_of(job).next().is_some() {
+            if self.stoppable_workers(job).next().is_some() {
                 self.list_job_stop(job, stopped, by, changes);
             }
         }

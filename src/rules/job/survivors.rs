@@ -4,6 +4,8 @@
 //! therefore fenced, with one exception: the worker may continue a journal at an offset that it
 //! names, which leaves no gap. A `JournaledDir` uploads its local journal in that way, and so keeps
 //! its epoch. Every other worker needs a new epoch, from a rollback, a takeover or an open.
+//!
+//! If the operator has chosen an earlier state, there is no exception, and only a takeover helps.
 
 use super::{Discard, discards::following, has};
 use crate::{
@@ -133,8 +135,14 @@ impl State {
     ) -> Result<(), Rejected> {
         let compares = open.expected.is_some() || open.expected_writer.is_some();
         match compares && open.epoch >= self.counters.abandoned_below {
-            true => worker.fence(open.epoch),
-            false => self.fence_lost(worker, open.epoch),
+            true => worker.fence(open.epoch)?,
+            false => self.fence_lost(worker, open.epoch)?,
+        }
+        match worker.is_abandoned {
+            true => Err(Rejected::Abandoned {
+                worker: worker.name.clone(),
+            }),
+            false => Ok(()),
         }
     }
 
@@ -197,7 +205,22 @@ impl State {
         self.change_survivors(&job, changes, |it| it[nth].reopened_as = Some(epoch));
     }
 
-    /// The epoch that an open has replaced, unless the worker was taken over since.
+    /// Fences a worker for a stop. That is no takeover either, so a survivor stays one.
+    pub(super) fn fence_keeping_survivor(
+        &mut self,
+        id: WorkerId,
+        by: &TakeoverInfo,
+        changes: &mut Vec<StoreChange>,
+    ) {
+        let nth = self.survivor(&self.workers[&id]).map(|it| it.1);
+        self.fence_worker(id, by.clone(), changes);
+        if let Some(nth) = nth.filter(|_| self.records_choices()) {
+            let (job, epoch) = (self.workers[&id].name.job.clone(), self.workers[&id].epoch);
+            self.change_survivors(&job, changes, |it| it[nth].reopened_as = Some(epoch));
+        }
+    }
+
+    /// The epoch that an open or a stop has replaced, unless the worker was taken over since.
     pub(crate) fn lost_epoch(&self, worker: &Worker) -> Option<Epoch> {
         let (restore, nth) = self.survivor(worker)?;
         let it = restore.survivors[nth];

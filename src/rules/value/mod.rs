@@ -215,6 +215,8 @@ pub(crate) fn encode_leased_worker(worker: &Worker, lease: Option<&Lease>) -> Ve
         endpoint: worker.endpoint.as_ref().map(endpoint_to_pb),
         retired_at_unix_ms: worker.retired_at_unix_ms,
         lease: lease.cloned().map(Into::into),
+        stops: worker.stops,
+        is_abandoned: worker.is_abandoned,
     };
     seal(&stored.encode_to_vec())
 }
@@ -243,6 +245,8 @@ pub(crate) fn decode_worker(raw: Bytes) -> Result<Worker, CodecError> {
         journals: BTreeMap::new(),
         checkpoints: BTreeMap::new(),
         retired_at_unix_ms: stored.retired_at_unix_ms,
+        stops: stored.stops,
+        is_abandoned: stored.is_abandoned,
     })
 }
 

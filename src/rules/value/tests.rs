@@ -136,6 +136,11 @@ fn workers() -> impl Strategy<Value = Worker> {
             journals: BTreeMap::new(),
             checkpoints: BTreeMap::new(),
             retired_at_unix_ms,
+            stops: retired_at_unix_ms.map(|from_epoch| pb::Stops {
+                from_epoch,
+                is_first_epoch: true,
+            }),
+            is_abandoned: retired_at_unix_ms.is_none(),
         },
     )
 }

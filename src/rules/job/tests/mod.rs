@@ -1,6 +1,7 @@
 mod consent;
 mod output;
 mod removals;
+mod stops;
 mod survivors;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -7,6 +7,24 @@ impl Job {
         self.accept(&Command::FencePast(FencePast::at(at_unix_ms)));
     }
 
+    fn restore_earlier_state(&mut self) {
+        self.accept(&Command::FencePast(FencePast {
+            at_unix_ms: 0,
+            abandons_later: true,
+        }));
+    }
+
+    /// Whether a writer that asks for its epoch, as the gateway does, is refused as a survivor.
+    fn is_abandoned(&mut self, name: &str) -> bool {
+        self.open(name);
+        let open = open_journal(&format!("j/{name}/log"), self.worker(name).epoch.0, None);
+        match self.apply(&open) {
+            Ok(_) => false,
+            Err(Rejected::Abandoned { .. }) => true,
+            Err(other) => panic!("{other}"),
+        }
+    }
+
     /// Whether the servers would refuse this checkpoint of raw bytes, because of lost writes.
     fn has_gap(&self, name: &str, checkpoint: &str) -> bool {
         let checked = self
@@ -165,4 +183,47 @@ fn a_survivor_commits_raw_bytes_only_after_a_rollback_or_on_its_word() {
         it.accept(&commit(&it, next, !rolls_back));
         assert_eq!(it.bench.state.line_id(&job()), Some(next));
     }
+}
+
+#[test]
+fn only_a_takeover_lets_a_worker_of_a_chosen_state_write() {
+    let mut it = Job::at(&["a", "b"], 2);
+    it.restore_earlier_state();
+    let steps: [fn(&mut Job); 5] = [
+        |_| {},
+        Job::stop_and_start,
+        |it| drop(it.roll_back(|_| {}).unwrap()),
+        |it| it.retire("a"),
+        |it| it.restore_cluster(0),
+    ];
+    for (nth, step) in steps.into_iter().enumerate() {
+        step(&mut it);
+        assert!(it.is_abandoned("a"), "step {nth}");
+    }
+
+    it.accept(&take_over("j/a", None, RestorePoint::Latest));
+    assert!(!it.is_abandoned("a"));
+    assert!(it.is_abandoned("b"));
+}
+
+#[test]
+fn no_worker_is_held_by_a_restore_of_the_latest_state_or_by_the_last_release() {
+    let mut it = Job::at(&["a"], 2);
+    it.restore_cluster(0);
+    assert!(!it.is_abandoned("a"));
+
+    let mut it = Job::at_version(ClusterVersion::CONSENT, &["a"], 2);
+    it.restore_earlier_state();
+    it.bench.raise_to_newest();
+    assert!(!it.is_abandoned("a"));
+}
+
+#[test]
+fn a_survivor_stays_one_through_stops() {
+    let mut it = Job::at(&["a"], 2);
+    it.restore_cluster(0);
+    it.stop_and_start();
+    assert_eq!(it.goes_on_from("a"), None, "it may have lost writes");
+    it.stop_and_start();
+    assert_eq!(it.bench.state.lost_epoch(it.worker("a")), Some(Epoch(1)));
 }
