@@ -34,7 +34,7 @@ spec:
                 - >-
                   [ ! -e /run/key/backup.key ] || OPTIONS="--key-file /run/key/backup.key $OPTIONS";
                   exec dos-cluster --timeout 1m backup restore "$BACKUP_URL" ${BACKUP_NAME:+--backup "$BACKUP_NAME"}
-                  --data-dir /var/lib/dos-cluster/data --retire-old-cluster $OPTIONS
+                  --data-dir /var/lib/dos-cluster/data --retire-old-cluster ${SURVIVORS:+--survivors "$SURVIVORS"} $OPTIONS
               envFrom:
                 - secretRef: {name: dos-s3}
               resources:

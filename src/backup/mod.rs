@@ -13,6 +13,7 @@ mod scratch;
 mod sealing;
 mod shared_dir;
 mod source;
+mod survivors;
 pub(crate) mod workers;
 
 use std::{fmt::Display, io};
@@ -28,6 +29,7 @@ pub(crate) use error::{Error, Unreadable};
 pub(crate) use place::{Kind, Location, Place};
 pub(crate) use sealing::Key;
 pub(crate) use source::Source;
+pub(crate) use survivors::Survivors;
 
 const COMMAND: &str = "dos-cluster backup";
 

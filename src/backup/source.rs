@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use super::{
+    Survivors,
     s3::{self, Bucket, Condition, Stored},
     scratch::Scratch,
 };
@@ -103,12 +104,13 @@ impl Source {
         &self,
         context: &Context,
         data_dir: &Path,
-        old: OldCluster,
+        (old, survivors): (OldCluster, Survivors),
         are_independent: bool,
     ) -> Result<(ClusterId, NodeId), Failure> {
         let manifest = self.manifest();
-        let restoring =
+        let mut restoring =
             Restoring::begin(manifest.clone(), data_dir.to_owned(), manifest.bytes()).await?;
+        restoring.abandons_later = survivors == Survivors::Refuse;
         self.fetch(context, Portion::All, &restoring.image).await?;
         // The image in a directory was read when it was made.
         if let Self::Bucket(..) = self {

@@ -15,6 +15,7 @@ use super::{
     unit::Unit,
 };
 use crate::{
+    backup::Survivors,
     console::{Context, Failure, Progress},
     domain::ClusterId,
     env::time::{self, Duration},
@@ -59,6 +60,9 @@ pub(crate) struct RestoreFlags {
     /// Make the lost servers stop if they come back and find a new server at one of their addresses
     #[arg(long, requires = "restore", conflicts_with_all = ["drill", "upgrade", "nodes"])]
     retire_old_cluster: bool,
+    /// What becomes of the later changes that surviving hosts and workers have [default: refuse with --at TIME or NAME, otherwise upload]
+    #[arg(long, value_name = "upload|refuse", requires = "restore", conflicts_with_all = ["upgrade", "nodes"])]
+    survivors: Option<Survivors>,
 }
 
 impl RestoreFlags {
@@ -73,6 +77,10 @@ impl RestoreFlags {
         );
         flags.extend(self.consistent.then(|| "--consistent".into()));
         flags.extend(self.independent.then(|| "--independent".into()));
+        flags.extend(
+            self.survivors
+                .map(|it| format!("--survivors={}", it.as_str())),
+        );
         flags.extend(self.nearest.then(|| "--nearest".into()));
         flags.extend(
             self.retire_old_cluster

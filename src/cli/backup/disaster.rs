@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     backup::{
-        Error,
+        Error, Survivors,
         archive::{ArchivedJob, Cuts, Fallback, Found, FoundJob, Search, second_before},
         workers::WorkerRow,
     },
@@ -19,9 +19,6 @@ use crate::{
     node::backup::OldCluster,
     volume::history::{SKEW_MS_MAX, When, exact_time},
 };
-
-const NEWER_COPIES: &str = "note: hosts and workers that have later changes keep them to themselves, and refuse to go on \
-    until you move their directories aside";
 
 /// Which state of each job is wanted.
 pub(super) enum Goal {
@@ -52,6 +49,14 @@ impl Alignment {
 }
 
 impl Goal {
+    /// Whoever names an earlier state wants to undo what came after it.
+    fn survivors(&self) -> Survivors {
+        match self {
+            Self::Latest => Survivors::Upload,
+            Self::Time(_) | Self::Savepoint(_) => Survivors::Refuse,
+        }
+    }
+
     pub(super) fn of(at: Option<At>) -> Result<Self, Failure> {
         let now = time::unix_millis();
         match at {
@@ -122,10 +127,11 @@ impl Commands<'_> {
     pub(super) async fn restore_cluster(
         &self,
         data_dir: &Path,
-        old: OldCluster,
+        (old, survivors): (OldCluster, Option<Survivors>),
         (goal, alignment): (Goal, Alignment),
     ) -> Result<(), Failure> {
-        let is_earlier = !matches!(goal, Goal::Latest);
+        let survivors = survivors.unwrap_or(goal.survivors());
+        let is_earlier = survivors == Survivors::Refuse;
         let (survey, from) = self.survey().await?;
         let newest_era = survey.newest_era;
         let found = by_job(survey.jobs, survey.workers);
@@ -182,7 +188,7 @@ impl Commands<'_> {
                     }
                     rows.extend(disaster.left_out);
                     if is_earlier {
-                        self.context.output.talk(NEWER_COPIES);
+                        self.context.output.talk(survivors.note());
                     }
                     return self.show(rows, Some(Restored::new(data_dir, from, new, old)));
                 }

@@ -16,7 +16,7 @@ use clap::{
 use super::when::{self, At};
 use crate::{
     backup::{
-        Key, Kind, Location, Place, Source,
+        Key, Kind, Location, Place, Source, Survivors,
         archive::{Archive, Fallback},
         directory,
         s3::{self, Bucket, Condition, Stored},
@@ -137,7 +137,7 @@ With --to no cluster is needed, and nobody is fenced.
 
 The node that starts from --data-dir is the only member of a new cluster; the others join it with empty directories. Workers keep
 the epochs that they had at the time of the backup. One whose own files are intact sends what the backup lacks when it is restarted.
-After a restore from an archive to a time or a savepoint, it keeps those changes to itself and refuses to go on.
+After a restore to an earlier state than the latest, it keeps those changes to itself and refuses to go on: see --survivors.
 An archive gives the newest revocations of certificates. A full backup lacks those that were made after it.
 
 Without --retire-old-cluster the cluster of the backup is left alone, so that a backup can be opened beside it. If its members come
@@ -164,6 +164,10 @@ back there are two clusters, and clients that have endpoints of both refuse to w
         /// they find this node at the peer address of one of them
         #[arg(long)]
         retire_old_cluster: bool,
+        /// What becomes of the later changes that surviving hosts and workers have [default: refuse with --at TIME or NAME, or if a
+        /// newer backup is in the same prefix or parent directory; otherwise upload]
+        #[arg(long, value_name = "upload|refuse", conflicts_with = "to")]
+        survivors: Option<Survivors>,
         /// If the requested state is missing, unreadable or uncertain, take the closest earlier one, with a warning
         #[arg(long)]
         nearest: bool,
@@ -370,13 +374,15 @@ impl Verb {
                 independent,
                 data_dir,
                 retire_old_cluster,
+                survivors,
                 nearest,
             } => {
                 let from = Which { nearest, ..from };
                 match data_dir {
                     Some(dir) => {
                         let wanted = (at, Alignment::of(consistent, independent));
-                        let done = restore_cluster(&opener, from, &dir, retire_old_cluster, wanted);
+                        let past = (retire_old_cluster, survivors);
+                        let done = restore_cluster(&opener, from, &dir, past, wanted);
                         Box::pin(done).await?
                     }
                     None => {
@@ -431,7 +437,7 @@ async fn restore_cluster(
     opener: &Opener<'_>,
     from: Which,
     data_dir: &Path,
-    retires: bool,
+    (retires, survivors): (bool, Option<Survivors>),
     (at, alignment): (Option<At>, Alignment),
 ) -> Result<(), Failure> {
     let old = match retires {
@@ -441,7 +447,7 @@ async fn restore_cluster(
     let source = match from.find_for_restore(opener).await?.0 {
         Found::Archive(archive) => {
             return archive
-                .restore_cluster(data_dir, old, (Goal::of(at)?, alignment))
+                .restore_cluster(data_dir, (old, survivors), (Goal::of(at)?, alignment))
                 .await;
         }
         Found::Backup(_) if at.is_some() => {
@@ -453,8 +459,17 @@ async fn restore_cluster(
         Found::Backup(source) => *source,
     };
     let are_independent = alignment == Alignment::Independent;
-    let new = source.restore(opener.context, data_dir, old, are_independent);
+    let output = &opener.context.output;
+    let survivors = match survivors {
+        Some(given) => given,
+        None => source.newer_backup().await?.map_or(Survivors::Upload, |newer| {
+            output.talk(&format!("note: backup {newer} is newer, so this restore counts as the choice of an earlier state"));
+            Survivors::Refuse
+        }),
+    };
+    let new = source.restore(opener.context, data_dir, (old, survivors), are_independent);
     let (new, mut summary) = (new.await?, Summary::of(&source));
+    output.talk(survivors.note());
     summary.restored = Some(Restored::new(data_dir, source.manifest().cluster, new, old));
     summary.show(opener.context)
 }

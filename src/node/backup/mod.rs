@@ -248,7 +248,7 @@ pub(crate) struct Restoring {
     /// The empty directory into which the caller puts the files of the image, synced.
     pub(crate) image: PathBuf,
     /// Whether the image is an earlier state than the latest, which no surviving worker may overwrite.
-    abandons_later: bool,
+    pub(crate) abandons_later: bool,
     manifest: Manifest,
     data_dir: PathBuf,
     lock: fs::File,
