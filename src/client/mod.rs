@@ -44,6 +44,7 @@ pub(crate) mod mirror;
 mod patience;
 mod read;
 pub(crate) mod read_files;
+mod reopen;
 pub(crate) mod replay;
 pub mod restore;
 pub(crate) mod retry;

@@ -61,11 +61,20 @@ pub(super) async fn begin(
         Ok(journal) => journal,
         Err(fault) => return Err(connection.refuse(Reply::Error(fault.to_string())).await),
     };
+    if let Err(refusal) = connection.admit(&journal.owner).await? {
+        return Err(connection.refuse(refusal).await);
+    }
     let client = connection.context.client.clone();
+    let notices = connection.context.notices.clone();
     let share = connection.context.budget.share();
     let awaited = connection.awaited.get(&name).copied();
     let opening = async {
-        let refused = |error| refusal(&journal, name.clone(), offset.clone(), &error);
+        let refused = |error: ClientError| {
+            if let Some(stop @ Rejected::JobStopped { .. }) = error.rejected() {
+                notices.refused(&journal.owner, &stop.to_string());
+            }
+            refusal(&journal, name.clone(), offset.clone(), &error)
+        };
         let seen = store::look(&client, &journal).await.map_err(refused)?;
         if let Some(reply) = conflict(seen, &name, &offset) {
             return Err(reply.into());

@@ -89,6 +89,9 @@ pub(super) async fn sync(connection: &mut Connection, name: &Bytes) -> Result<()
         Ok(journal) => journal,
         Err(fault) => return Err(connection.refuse(Reply::Error(fault.to_string())).await),
     };
+    if let Err(refusal) = connection.admit(&journal.owner).await? {
+        return Err(connection.refuse(refusal).await);
+    }
     let context = connection.context.clone();
     let synced = store::length_or_create(&context.client, &journal);
     match connection.held(synced).await? {
@@ -106,6 +109,13 @@ pub(super) async fn delete(connection: &mut Connection, name: &Bytes) -> Result<
         connection.reply(&Reply::DeleteFailed).await?;
         return Ok(Answered::Refused);
     };
+    if let Err(refusal) = connection.admit(&journal.owner).await? {
+        connection.reply(&Reply::DeleteFailed).await?;
+        return Ok(match refusal.is_unanswered {
+            true => Answered::Unanswered,
+            false => Answered::Refused,
+        });
+    }
     let client = connection.context.client.clone();
     let deleted = store::delete(&client, &journal);
     let Err(error) = connection.held(deleted).await? else {

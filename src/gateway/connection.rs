@@ -14,11 +14,13 @@ use super::{
     commands,
     metrics::{Command, Metrics, Outcome},
     names,
+    notices::Notices,
+    survivors,
 };
 use crate::{
     client::{Client, ClientError},
     codec::legacy::{Reply, Request, RequestFault, RequestReader},
-    domain::{JobName, limits::NAME_BYTES_MAX},
+    domain::{JobName, WorkerRef, limits::NAME_BYTES_MAX},
     env::{
         net,
         time::{self, Instant},
@@ -41,6 +43,7 @@ pub(super) struct GatewayContext {
     pub(super) job: JobName,
     pub(super) budget: Budget,
     pub(super) metrics: Metrics,
+    pub(super) notices: Notices,
     /// True once the gateway stops.
     pub(super) stops: watch::Receiver<bool>,
 }
@@ -197,6 +200,23 @@ impl Connection {
             }
         }
         Ok(Answered::Done)
+    }
+
+    /// Whether a worker may change its journals. The inner error is the reply if it may not.
+    pub(super) async fn admit(
+        &mut self,
+        worker: &WorkerRef,
+    ) -> Result<Result<(), commands::Refusal>, Ended> {
+        let client = self.context.client.clone();
+        let objection = Box::pin(self.held(survivors::objection(&client, worker))).await?;
+        Ok(match objection {
+            Ok(None) => Ok(()),
+            Ok(Some(why)) => {
+                self.context.notices.refused(worker, &why);
+                Err(Reply::Error(why).into())
+            }
+            Err(error) => Err((&error).into()),
+        })
     }
 
     /// The journal of a file in the current directory.

@@ -20,8 +20,10 @@ mod commands;
 mod connection;
 mod metrics;
 mod names;
+mod notices;
 mod outage;
 mod store;
+mod survivors;
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -128,6 +130,7 @@ impl Gateway {
             metrics: metrics.clone(),
             job,
             budget: Budget::new(WINDOWS_BYTES_MAX),
+            notices: notices::Notices::default(),
             stops,
         };
         Ok(Self {

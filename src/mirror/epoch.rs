@@ -17,8 +17,9 @@ use std::{io, path::Path};
 use super::{MirrorOptions, MirrorSettings, fault::MirrorError};
 use crate::{
     client::{Client, ClientError, Effect, Floor, Tried, small_file},
-    domain::{Epoch, Rejected, WorkerRef, takeover::FIRST_OPEN},
+    domain::{Epoch, Rejected, RestorePoint, WorkerRef, takeover::FIRST_OPEN},
     env::{fs, task},
+    pb,
 };
 
 /// Prefix of the names of a mirror's own files, which are never mirrored.
@@ -32,10 +33,12 @@ const NAME_BYTES_MAX: usize = 250;
 /// Longest file that is read, in bytes.
 const FILE_BYTES_MAX: u64 = 4096;
 const FORMAT: &str = "1";
+/// Who takes over a worker that the operator has restored to an earlier state.
+const ADOPTED_BY: &str = "dos-cluster mirror --adopt";
 
 /// Which worker and epoch a directory is mirrored for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct MirroredEpoch {
+pub(super) struct MirroredEpoch {
     cluster: String,
     worker: WorkerRef,
     epoch: Epoch,
@@ -52,37 +55,92 @@ pub(super) struct OpenedWorker {
     pub(super) unrecorded: Option<ClientError>,
 }
 
-/// Opens the worker. If the directory was mirrored before, and is not
-/// adopted, that must still be under the current epoch. Records the epoch in the state directory.
+/// Opens the worker. If the directory was mirrored before, and is not adopted, only stops of the job may have raised the epoch since.
+/// Records the epoch in the state directory, and in `own`, which a later call of the same mirror goes by.
 ///
 /// # Errors
-/// `TakenOverSince` or `OtherCluster`, with nothing changed; or as any call, or a file operation.
+/// `TakenOverSince`, `OtherCluster` or `Abandoned`, with nothing changed; `JobStopped` from the cluster; or as any call, or a file
+/// operation.
 pub(super) async fn open_worker(
     client: &Client,
     options: &MirrorOptions,
     settings: &MirrorSettings,
+    own: &mut Option<MirroredEpoch>,
 ) -> Result<OpenedWorker, MirrorError> {
+    let (known, earlier) = read_records(options, settings).await?;
+    let stat = client.stat_worker(&options.worker).await?;
+    let stat = stat.unwrap_or_default();
+    // A mirror that waits for the start adds nothing to the cluster's log.
+    if own.as_ref().is_some_and(|it| it.epoch.0 == stat.epoch) {
+        check_job_runs(&stat, &options.worker)?;
+    }
+    if stat.is_abandoned {
+        if !options.adopt || own.is_some() {
+            return Err(abandoned(options));
+        }
+        let (epoch, point) = (Some(Epoch(stat.epoch)), RestorePoint::Latest);
+        client
+            .takeover(&options.worker, epoch, point, ADOPTED_BY)
+            .await?;
+    }
+
+    let recorded = known.as_ref().or(earlier.as_ref());
+    let held = own.as_ref().or(recorded.filter(|_| !options.adopt));
+    let (mirrored, is_new) = attach(client, options, held).await?;
+    let mut unrecorded = None;
+    if known.as_ref() != Some(&mirrored) {
+        let (record, state_dir) = (mirrored.clone(), settings.state_dir(options).to_owned());
+        match task::blocking(move || record.write(&state_dir)).await {
+            Err(error) if settings.state_dir.is_none() && is_unwritable(&error) => {
+                if !options.adopt && held.is_none() {
+                    check_never_replaced(client, options, is_new).await?;
+                }
+                unrecorded = Some(error);
+            }
+            written => written?,
+        }
+    }
+    *own = Some(mirrored.clone());
+    check_job_runs(&stat, &options.worker)?;
+    Ok(OpenedWorker {
+        epoch: mirrored.epoch,
+        is_new,
+        cluster: mirrored.cluster,
+        unrecorded,
+    })
+}
+
+/// The record in the state directory; or, if there is none, the one beside the files.
+async fn read_records(
+    options: &MirrorOptions,
+    settings: &MirrorSettings,
+) -> Result<(Option<MirroredEpoch>, Option<MirroredEpoch>), ClientError> {
     let (directory, worker) = (options.directory.clone(), options.worker.clone());
     let state_dir = settings.state_dir(options).to_owned();
-    let (known, earlier) = task::blocking(move || {
+    task::blocking(move || {
         if state_dir != directory {
             fs::create_dir_all_synced(&state_dir)
                 .map_err(|error| ClientError::local("create", &state_dir, error))?;
         }
-        Ok::<_, ClientError>(match MirroredEpoch::read(&state_dir, &worker)? {
+        Ok(match MirroredEpoch::read(&state_dir, &worker)? {
             // A new state directory does not lift the fence that an earlier mirror has recorded beside the files.
             None => (None, MirroredEpoch::read(&directory, &worker)?),
             known => (known, None),
         })
     })
-    .await?;
-    let held = known
-        .as_ref()
-        .or(earlier.as_ref())
-        .filter(|_| !options.adopt);
-    let opened = client
-        .open_worker(&options.worker, held.map(|held| held.epoch))
-        .await;
+    .await
+}
+
+/// Returns the epoch that follows from `held`, and whether the worker is new.
+async fn attach(
+    client: &Client,
+    options: &MirrorOptions,
+    held: Option<&MirroredEpoch>,
+) -> Result<(MirroredEpoch, bool), MirrorError> {
+    let opened = match held {
+        Some(held) => client.reopen_worker(&options.worker, held.epoch).await,
+        None => client.open_worker(&options.worker, None).await,
+    };
     let current = match &opened {
         Ok((epoch, _)) => Some(*epoch),
         Err(error) => match error.rejected() {
@@ -105,29 +163,36 @@ pub(super) async fn open_worker(
     }
     let (epoch, is_new) = opened.map_err(|error| taken_over(error, &options.directory))?;
     let mirrored = MirroredEpoch {
-        cluster: cluster.clone(),
+        cluster,
         worker: options.worker.clone(),
         epoch,
     };
-    let mut unrecorded = None;
-    if known.as_ref() != Some(&mirrored) {
-        let state_dir = settings.state_dir(options).to_owned();
-        match task::blocking(move || mirrored.write(&state_dir)).await {
-            Err(error) if settings.state_dir.is_none() && is_unwritable(&error) => {
-                if !options.adopt && !is_new {
-                    check_never_taken_over(client, options).await?;
-                }
-                unrecorded = Some(error);
-            }
-            written => written?,
-        }
-    }
-    Ok(OpenedWorker {
-        epoch,
-        is_new,
-        cluster,
-        unrecorded,
+    Ok((mirrored, is_new))
+}
+
+fn check_job_runs(stat: &pb::WorkerStat, worker: &WorkerRef) -> Result<(), ClientError> {
+    stat.stopped_by.clone().map_or(Ok(()), |by| {
+        let job = worker.job.clone();
+        Err(ClientError::Rejected {
+            rejected: Box::new(Rejected::JobStopped { job, by }),
+            effect: Effect::None,
+        })
     })
+}
+
+/// Whether stops of the job may be all that has fenced this epoch. In an outage, the next open of the worker decides.
+pub(super) async fn may_be_stopped(client: &Client, worker: &WorkerRef, held: Epoch) -> bool {
+    match client.stat_worker(worker).await {
+        Ok(stat) => stat.is_some_and(|it| it.was_only_stopped_since(held)),
+        Err(error) => error.kind().is_outage(),
+    }
+}
+
+fn abandoned(options: &MirrorOptions) -> MirrorError {
+    MirrorError::Abandoned {
+        directory: options.directory.clone(),
+        worker: options.worker.clone(),
+    }
 }
 
 fn is_unwritable(error: &ClientError) -> bool {
@@ -136,20 +201,26 @@ fn is_unwritable(error: &ClientError) -> bool {
         if matches!(source.kind(), PermissionDenied | ReadOnlyFilesystem) || fs::is_full(source))
 }
 
-/// Without a record, the files of a worker that was taken over may be those of the incarnation that was fenced.
-async fn check_never_taken_over(
+/// Without a record, the files of a worker that was taken over may be those of the incarnation that was fenced. And a worker that a
+/// chosen earlier state lacks may have had these files later.
+async fn check_never_replaced(
     client: &Client,
     options: &MirrorOptions,
-) -> Result<(), ClientError> {
+    is_new: bool,
+) -> Result<(), MirrorError> {
     let worker = &options.worker;
     let listed = client
         .list_workers(Some(&worker.job), Floor::Linearizable)
         .await?;
+    if listed.is_of_chosen_state() {
+        return Err(abandoned(options));
+    }
     let found = listed.workers.into_iter().find(|stat| {
         stat.worker
             .as_ref()
             .is_some_and(|name| name.worker == worker.worker.as_str())
     });
+    let found = found.filter(|stat| !is_new && !stat.stops.is_some_and(|it| it.is_first_epoch));
     match found.and_then(|stat| stat.succession) {
         Some(succession) if succession.by != FIRST_OPEN => Err(ClientError::unusable(
             options.directory.clone(),
@@ -159,7 +230,8 @@ async fn check_never_taken_over(
                 succession.by
             ),
             "if these are the worker's current files, name a writable directory with --state-dir",
-        )),
+        )
+        .into()),
         _ => Ok(()),
     }
 }

@@ -112,6 +112,9 @@ pub(crate) enum MirrorFault {
         /// `Unknown` when bytes had been sent whose outcome is unknown.
         effect: Effect,
     },
+    /// The job was stopped. The file goes on once the worker is open again.
+    #[error("the job was stopped")]
+    Paused,
     /// Anything else.
     #[error(transparent)]
     Client(ClientError),
@@ -169,6 +172,18 @@ pub(crate) enum MirrorError {
         /// This cluster.
         current_cluster: Box<str>,
     },
+    /// The cluster was restored to an earlier state on purpose.
+    #[error(
+        "the cluster was restored to an earlier state on purpose, and {} may have later bytes of \
+         worker {worker}. Either restore the worker into a new directory and mirror that one, or \
+         give --adopt once to upload this directory anyway", .directory.display()
+    )]
+    Abandoned {
+        /// The directory.
+        directory: PathBuf,
+        /// The worker.
+        worker: WorkerRef,
+    },
     /// There is no file to copy.
     #[error("{}", no_file(.directory, .pattern))]
     NothingToMirror {
@@ -187,6 +202,11 @@ fn epoch_there(current: Option<Epoch>) -> String {
         || "no such worker".into(),
         |epoch| format!("the worker at epoch {epoch}"),
     )
+}
+
+/// Whether the cluster refuses a write because the job is stopped.
+pub(super) fn is_stop(error: &ClientError) -> bool {
+    matches!(error.rejected(), Some(Rejected::JobStopped { .. }))
 }
 
 /// The message when no file matches.
@@ -218,6 +238,7 @@ impl MirrorError {
             Self::TakenOver { effect, .. } => *effect,
             Self::TakenOverSince { .. }
             | Self::OtherCluster { .. }
+            | Self::Abandoned { .. }
             | Self::NothingToMirror { .. } => Effect::None,
             Self::Client(error) => error.effect(),
         }
@@ -233,7 +254,9 @@ impl MirrorFault {
             Self::Shorter { .. } | Self::Different { .. } => Effect::None,
             // Nothing is sent before the first record is whole.
             Self::NoRecords { at, .. } if *at == Offset::ZERO => Effect::None,
-            Self::Cut { .. } | Self::Replaced { .. } | Self::NoRecords { .. } => Effect::Unknown,
+            Self::Cut { .. } | Self::Replaced { .. } | Self::NoRecords { .. } | Self::Paused => {
+                Effect::Unknown
+            }
             Self::InUse { effect, .. } | Self::TakenOver { effect, .. } => *effect,
             Self::Client(error) => error.effect(),
         }

@@ -5,7 +5,8 @@ use std::{io, os::unix::fs::MetadataExt, path::PathBuf, sync::Arc};
 use tokio::sync::watch;
 
 use super::{
-    fault::MirrorFault,
+    epoch,
+    fault::{MirrorFault, is_stop},
     recheck::Recheck,
     records::Records,
     slots::Slots,
@@ -161,6 +162,11 @@ impl FileMirror {
             return Ok(());
         }
         if let Err(fault) = &ended {
+            if self.is_by_stop(fault).await {
+                let phase = FilePhase::Waiting { reason: None };
+                self.board.phase(&self.journal.journal, phase, None);
+                return Err(MirrorFault::Paused);
+            }
             if fault.is_other_content() {
                 // The journal may be the only copy of what it has: it must stay when this file is removed.
                 self.sums.forget(&self.journal.journal);
@@ -170,6 +176,17 @@ impl FileMirror {
             self.board.phase(&self.journal.journal, phase, None);
         }
         ended
+    }
+
+    /// Whether a stop of the job has caused a fault, which the mirror then waits out.
+    async fn is_by_stop(&self, fault: &MirrorFault) -> bool {
+        match fault {
+            MirrorFault::TakenOver { .. } => {
+                epoch::may_be_stopped(&self.client, &self.journal.owner, self.epoch).await
+            }
+            MirrorFault::Client(error) => !self.once && is_stop(error),
+            _ => false,
+        }
     }
 
     async fn is_gone(&self) -> bool {

@@ -7,8 +7,8 @@ use tokio::sync::watch;
 use super::{
     MirrorOptions, MirrorSettings,
     audit::Audit,
-    epoch,
-    fault::{MirrorError, MirrorFault, no_file},
+    epoch::{self, MirroredEpoch},
+    fault::{MirrorError, MirrorFault, is_stop, no_file},
     file::{FileId, FileMirror, RemoteJournal, Seen},
     gone::{GoneFile, missing},
     names::{NamePattern, Named, named, shown},
@@ -42,6 +42,22 @@ const SAVE_EVERY: Duration = Duration::from_secs(30);
 const AUDIT_EVERY: Duration = Duration::from_secs(10);
 /// How long a mirror that ends waits for the answer. In an outage, the cluster's earlier acknowledgements stand.
 const LAST_AUDIT_WITHIN: Duration = Duration::from_secs(2);
+/// How often a mirror asks whether its job was started again.
+const ASK_FOR_START_EVERY: Duration = Duration::from_secs(1);
+
+/// Why the files are no longer mirrored under one epoch.
+#[derive(Debug)]
+enum Interrupted {
+    /// The job was stopped, and may have been started since.
+    Paused,
+    Failed(MirrorError),
+}
+
+impl<E: Into<MirrorError>> From<E> for Interrupted {
+    fn from(error: E) -> Self {
+        Self::Failed(error.into())
+    }
+}
 
 /// Scans the directory and mirrors its files.
 #[derive(Debug)]
@@ -51,6 +67,8 @@ pub(super) struct DirScanner {
     settings: MirrorSettings,
     board: Arc<Board>,
     stop: watch::Receiver<bool>,
+    /// The epoch that this mirror has last opened the worker under.
+    opened: Option<MirroredEpoch>,
     slots: Arc<Slots>,
     /// One file at a time is read again after a change.
     rechecks: Arc<Slots>,
@@ -94,6 +112,7 @@ impl DirScanner {
             settings,
             board,
             stop,
+            opened: None,
             slots: Arc::new(Slots::new(STREAMS_MAX)),
             rechecks: Arc::new(Slots::new(1)),
             files: BTreeMap::new(),
@@ -133,27 +152,64 @@ impl DirScanner {
             if is_last {
                 return Ok(());
             }
-            self.wake(watch).await?;
+            if let Err(Interrupted::Failed(error)) = self.wake(watch).await {
+                return Err(error);
+            }
             is_last = *self.stop.borrow();
             scan = self.look(Some(directory)).await?;
         }
         self.board.idle(None);
-        let worker = self.open_worker().await?;
-        if self.options.once && !self.options.steal {
-            self.find_complete(&scan, &worker).await?;
+        let mut worker = self.open_worker().await?;
+        loop {
+            match self.mirror(scan, watch.as_ref(), &worker).await {
+                Ok(()) => return Ok(()),
+                Err(Interrupted::Failed(error)) => return Err(error),
+                Err(Interrupted::Paused) => worker = self.begin_again(&worker).await?,
+            }
+            scan = self.look(Some(directory)).await?;
         }
-        self.take_in(scan, &worker);
-        if let Some(watch) = &watch {
-            self.follow(watch, directory, &worker).await?;
+    }
+
+    /// After a stop of the job, waits for its start, and makes every file a new one to the next scan.
+    async fn begin_again(&mut self, fenced: &Worker) -> Result<Worker, MirrorError> {
+        self.tasks.shutdown().await;
+        self.audits = JoinSet::new();
+        self.save(fenced).await;
+        let worker = self.open_worker().await?;
+        if worker.epoch == fenced.epoch {
+            // Servers of release 0.7.0 tell of a stop only by refusing a journal.
+            time::sleep(ASK_FOR_START_EVERY).await;
+        }
+        self.complete.clear();
+        for name in std::mem::take(&mut self.files).keys() {
+            self.board.forget(name);
+        }
+        Ok(worker)
+    }
+
+    /// Mirrors the files under one epoch.
+    async fn mirror(
+        &mut self,
+        scan: Scan,
+        watch: Option<&DirWatch>,
+        worker: &Worker,
+    ) -> Result<(), Interrupted> {
+        let directory = scan.directory;
+        if self.options.once && !self.options.steal {
+            self.find_complete(&scan, worker).await?;
+        }
+        self.take_in(scan, worker);
+        if let Some(watch) = watch {
+            self.follow(watch, directory, worker).await?;
         }
         self.join_files().await?;
         if watch.is_some() && *self.stop.borrow() {
-            self.finish(directory, &worker).await?;
+            self.finish(directory, worker).await?;
         }
-        self.save(&worker).await;
+        self.save(worker).await;
         if watch.is_none() && self.settings.delete {
             let audit = Audit::of(&self.client, &self.options.worker).await?;
-            self.settle(MirrorSnapshot::default(), &audit, &worker)
+            self.settle(MirrorSnapshot::default(), &audit, worker)
                 .await?;
         }
         Ok(())
@@ -184,7 +240,7 @@ impl DirScanner {
         Ok(())
     }
 
-    async fn join_files(&mut self) -> Result<(), MirrorError> {
+    async fn join_files(&mut self) -> Result<(), Interrupted> {
         while let Some(ended) = self.tasks.join_next().await {
             check_takeover(ended)?;
         }
@@ -192,7 +248,7 @@ impl DirScanner {
     }
 
     /// After the stop, copies the files that have come since the last scan, and those that the cluster has lost.
-    async fn finish(&mut self, directory: FileId, worker: &Worker) -> Result<(), MirrorError> {
+    async fn finish(&mut self, directory: FileId, worker: &Worker) -> Result<(), Interrupted> {
         let audit = Audit::of(&self.client, &self.options.worker);
         if let Ok(Ok(audit)) = time::timeout(LAST_AUDIT_WITHIN, audit).await {
             self.settle(self.board.snapshot(), &audit, worker).await?;
@@ -208,7 +264,7 @@ impl DirScanner {
         watch: &DirWatch,
         directory: FileId,
         worker: &Worker,
-    ) -> Result<(), MirrorError> {
+    ) -> Result<(), Interrupted> {
         let mut saved = time::Instant::now();
         self.audit_after(Duration::ZERO);
         while !*self.stop.borrow() && (!self.tasks.is_empty() || self.are_all_gone()) {
@@ -218,6 +274,12 @@ impl DirScanner {
                 audited = audit.ok().map(|audit| (self.board.snapshot(), audit));
             }
             if let Some((before, audit)) = audited {
+                // Files that do not grow would not notice a stop.
+                if audit.epoch > Some(worker.epoch)
+                    && epoch::may_be_stopped(&self.client, &self.options.worker, worker.epoch).await
+                {
+                    return Err(Interrupted::Paused);
+                }
                 self.settle(before, &audit, worker).await?;
                 self.audit_after(AUDIT_EVERY);
             }
@@ -360,7 +422,7 @@ impl DirScanner {
     async fn wake(
         &mut self,
         watch: &DirWatch,
-    ) -> Result<Option<(MirrorSnapshot, Audit)>, MirrorError> {
+    ) -> Result<Option<(MirrorSnapshot, Audit)>, Interrupted> {
         let scan_at = time::Instant::now() + SCAN_EVERY;
         loop {
             tokio::select! {
@@ -387,12 +449,14 @@ impl DirScanner {
         }
     }
 
-    /// Opens the worker, once the cluster answers.
-    async fn open_worker(&self) -> Result<Worker, MirrorError> {
+    /// Opens the worker, once the cluster answers and the job runs.
+    async fn open_worker(&mut self) -> Result<Worker, MirrorError> {
         let mut backoff = Backoff::of_streams();
         loop {
-            match epoch::open_worker(&self.client, &self.options, &self.settings).await {
+            let own = &mut self.opened;
+            match epoch::open_worker(&self.client, &self.options, &self.settings, own).await {
                 Ok(opened) => {
+                    self.board.job_stop(None);
                     self.board.worker(Ok(opened.is_new));
                     if let Some(error) = opened.unrecorded {
                         self.board.warn(format!(
@@ -417,6 +481,14 @@ impl DirScanner {
                     if !self.options.once && error.kind().is_outage() =>
                 {
                     self.board.worker(Err(&error));
+                }
+                Err(MirrorError::Client(error))
+                    if is_stop(&error) && !self.options.once && !*self.stop.borrow() =>
+                {
+                    self.board
+                        .job_stop(error.rejected().map(ToString::to_string));
+                    time::sleep(ASK_FOR_START_EVERY).await;
+                    continue;
                 }
                 Err(error) => return Err(error),
             }
@@ -521,12 +593,13 @@ impl DirScanner {
     }
 }
 
-/// Handles the end of a file's task. Its fault is in the status already; but a takeover also ends all others.
-fn check_takeover(ended: Result<Result<(), MirrorFault>, JoinError>) -> Result<(), MirrorError> {
+/// Handles the end of a file's task. Its fault is in the status already; but a takeover or a stop also ends all others.
+fn check_takeover(ended: Result<Result<(), MirrorFault>, JoinError>) -> Result<(), Interrupted> {
     match ended {
         Ok(Err(MirrorFault::TakenOver { rejected, effect })) => {
-            Err(MirrorError::TakenOver { rejected, effect })
+            Err(MirrorError::TakenOver { rejected, effect }.into())
         }
+        Ok(Err(MirrorFault::Paused)) => Err(Interrupted::Paused),
         Ok(_) => Ok(()),
         Err(error) => match error.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),

@@ -73,6 +73,8 @@ pub(crate) struct MirrorSnapshot {
     pub refused: BTreeMap<String, String>,
     /// Why the cluster does not answer, during an outage.
     pub outage: Option<String>,
+    /// Who has stopped the job, and what ends that, while the mirror waits for it.
+    pub job_stop: Option<String>,
     /// Whether this mirror has registered the worker.
     pub worker_is_new: bool,
     /// Why there is nothing to mirror yet.
@@ -121,6 +123,7 @@ struct Inner {
     unseen: Vec<JournalName>,
     warning: Option<String>,
     outage: Option<String>,
+    job_stop: Option<String>,
     worker_is_new: bool,
     idle: Option<String>,
 }
@@ -170,6 +173,7 @@ impl Board {
             files: files.collect(),
             refused: inner.refused.clone(),
             outage: inner.outage.clone(),
+            job_stop: inner.job_stop.clone(),
             worker_is_new: inner.worker_is_new,
             idle: inner.idle.clone(),
         }
@@ -234,6 +238,17 @@ impl Board {
     /// Records why there is nothing to mirror yet, or that there is something now.
     pub(super) fn idle(&self, why: Option<String>) {
         self.replace(|inner| &mut inner.idle, why);
+    }
+
+    /// Records that the mirror waits for the start of its job, or that it no longer does.
+    pub(super) fn job_stop(&self, why: Option<String>) {
+        self.replace(
+            |inner| {
+                inner.outage = None;
+                &mut inner.job_stop
+            },
+            why,
+        );
     }
 
     /// Records a file's new phase, and keeps the progress of its last stream.

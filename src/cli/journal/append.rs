@@ -52,8 +52,8 @@ pub(in super::super) struct Append {
     /// Refuse unless the journal ends at this offset
     #[arg(long, value_name = "OFFSET")]
     at: Option<u64>,
-    /// Refuse unless the worker is at this epoch: nobody has taken it over since `worker open` or
-    /// `restore` printed it
+    /// Refuse if the worker was taken over or rolled back since `worker open` or `restore` printed
+    /// this epoch
     #[arg(long, value_name = "EPOCH")]
     epoch: Option<u64>,
 }
@@ -203,8 +203,10 @@ impl Append {
     /// Opens the worker, which is registered if it is new; returns its epoch.
     async fn open_worker(&self, context: &Context, client: &Client) -> Result<Epoch, Failure> {
         let worker = &self.journal.owner;
-        let held = self.epoch.map(Epoch);
-        let (epoch, is_new) = client.open_worker(worker, held).await?;
+        let (epoch, is_new) = match self.epoch {
+            Some(held) => client.reopen_worker(worker, Epoch(held)).await?,
+            None => client.open_worker(worker, None).await?,
+        };
         say_if_new(context, worker, is_new);
         if self.is_typed() {
             context.output.talk("reading stdin; end with Ctrl-D");

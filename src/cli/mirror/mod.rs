@@ -44,7 +44,8 @@ Exit code 8 if the copying takes longer than --timeout, or at a second signal.
 
 When the worker is taken over, the mirror stops with exit code 4, and so does every later mirror of this directory: \
 the file .dos-mirror-WORKER@JOB in it records the epoch and the cluster that it was mirrored to. A directory that cannot \
-be written is mirrored without that record, unless the worker was ever taken over; --state-dir keeps the record elsewhere.
+be written is mirrored without that record, unless the worker was ever taken over; --state-dir keeps the record elsewhere. \
+While its job is stopped, the mirror waits, and it goes on after `job start`; with --once it exits with 4.
 
 With --delete, a file that is removed from the directory is not an error, and its journal is removed
 too, with earlier checkpoints that cover it, unless the recovery line or a newer checkpoint needs

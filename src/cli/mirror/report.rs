@@ -111,6 +111,7 @@ pub(super) struct Reporter {
     unseen: usize,
     warning: Option<String>,
     is_outage_said: bool,
+    job_stop: Option<String>,
     is_new_said: bool,
     is_idle_said: bool,
     next_tick: Instant,
@@ -133,6 +134,7 @@ impl Reporter {
             unseen: 0,
             warning: None,
             is_outage_said: false,
+            job_stop: None,
             is_new_said: false,
             is_idle_said: false,
             next_tick: now,
@@ -164,9 +166,18 @@ impl Reporter {
     /// Reports every change except progress.
     pub(super) fn news(&mut self) {
         let snapshot = self.view.snapshot();
-        for line in self.warnings().into_iter().chain(self.lines(&snapshot)) {
+        let lines = self.warnings().into_iter().chain(self.stop_line(&snapshot));
+        for line in lines.chain(self.lines(&snapshot)) {
             self.progress.aside(|| line.print(&self.output));
         }
+    }
+
+    fn stop_line(&mut self, snapshot: &MirrorSnapshot) -> Option<Line> {
+        let said = std::mem::replace(&mut self.job_stop, snapshot.job_stop.clone());
+        (said != self.job_stop).then(|| match &self.job_stop {
+            Some(why) => Line::Warning(format!("waiting: {why}")),
+            None => Line::Note(format!("job {} goes on", self.worker.job)),
+        })
     }
 
     fn warnings(&mut self) -> Vec<Line> {
@@ -350,7 +361,8 @@ fn of_the_whole(error: MirrorError) -> Failure {
         MirrorError::NothingToMirror { .. } => Exit::Error,
         MirrorError::TakenOver { .. }
         | MirrorError::TakenOverSince { .. }
-        | MirrorError::OtherCluster { .. } => Exit::Refused,
+        | MirrorError::OtherCluster { .. }
+        | MirrorError::Abandoned { .. } => Exit::Refused,
     };
     Failure {
         effect: Some(error.effect()),

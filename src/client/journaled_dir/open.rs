@@ -198,18 +198,25 @@ impl Opening<'_> {
 
     /// Whether the cluster was restored to an earlier state on purpose, after the directory got this epoch.
     async fn is_abandoned(&self, held: Epoch) -> Result<bool, ClientError> {
+        let provenance = Provenance::read(self.place.directory)?;
         let found = InCluster::ask(self.place.client, &self.place.journal.owner, "");
-        Ok(Box::pin(found).await?.has_abandoned(held))
+        Ok(Box::pin(found).await?.has_abandoned(held, &provenance))
     }
 
-    /// Attaches to the worker under the directory's epoch. Returns `None` if the cluster may have lost that epoch.
+    /// Attaches to the worker under the directory's epoch, or the one that stops of the job have put in its place. Returns `None`
+    /// if the cluster may have lost that epoch.
     async fn attach(&self) -> Result<Option<WorkerIdentity>, ClientError> {
         let (worker, known) = (
             &self.place.journal.owner,
             WorkerIdentity::read(self.place.directory)?,
         );
         let held = known.as_ref().map(|identity| identity.epoch);
-        let opened = self.place.client.open_worker(worker, held).await;
+        let opened = match held {
+            Some(held) if self.mode == Mode::Plain => {
+                Box::pin(self.place.client.reopen_worker(worker, held)).await
+            }
+            _ => self.place.client.open_worker(worker, held).await,
+        };
 
         // In a restored cluster, an open replaces the worker's epoch without taking the worker over.
         if let Err(error) = &opened
@@ -227,7 +234,11 @@ impl Opening<'_> {
         }
 
         match opened {
-            Ok((epoch, _)) => Ok(known.or_else(|| Some(WorkerIdentity::new(worker, epoch)))),
+            Ok((epoch, _)) => {
+                let mut identity = known.unwrap_or_else(|| WorkerIdentity::new(worker, epoch));
+                identity.epoch = epoch;
+                Ok(Some(identity))
+            }
             Err(error) => match error.rejected() {
                 Some(Rejected::UnknownWorker { .. }) => Ok(None),
                 Some(Rejected::EpochFenced {

@@ -27,6 +27,8 @@ pub(crate) struct InCluster {
     first_epoch: u64,
     /// The operator has given up the changes of smaller epochs, by restoring the cluster to an earlier state.
     abandoned_below: Epoch,
+    /// Whether that was the cluster's last restore.
+    is_chosen_state: bool,
     /// `None`: the worker is unknown.
     pub(crate) epoch: Option<Epoch>,
     /// The epoch that an open has put in place of `epoch` in a restored cluster, without a takeover.
@@ -99,6 +101,7 @@ impl InCluster {
             cluster,
             first_epoch: listed.first_epoch,
             abandoned_below: Epoch(listed.abandoned_below_epoch),
+            is_chosen_state: listed.is_of_chosen_state(),
             ..Self::default()
         };
         let wanted = Some(wire::worker_to_pb(worker));
@@ -188,12 +191,18 @@ impl InCluster {
     }
 
     /// Whether the operator has given up what a directory with this epoch has beyond the cluster.
-    pub(crate) fn has_abandoned(&self, held: Epoch) -> bool {
+    pub(crate) fn has_abandoned(&self, held: Epoch, provenance: &Provenance) -> bool {
+        // An old backup does not know the epochs of the clusters that were restored or recovered after it.
+        let is_of_other = provenance
+            .cluster
+            .as_ref()
+            .is_some_and(|it| *it != self.cluster);
         held < self.abandoned_below
+            || self.is_chosen_state && is_of_other && Some(held) > self.epoch
     }
 
     pub(crate) fn doubt(&self, held: Epoch, provenance: &Provenance) -> Option<Doubt> {
-        if self.has_abandoned(held) {
+        if self.has_abandoned(held, provenance) {
             return Some(Doubt::Abandoned);
         }
         let is_same = provenance.cluster.as_ref().map(|id| *id == self.cluster);
@@ -235,6 +244,34 @@ pub(super) fn how_to_adopt(directory: &Path) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_chosen_state_also_holds_against_the_epochs_of_a_cluster_that_was_restored_before() {
+        const FIRST: u64 = EPOCHS_SKIPPED + 100_000;
+        for (used_with, is_chosen_state, doubt) in [
+            ("lost", true, Some(Doubt::Abandoned)),
+            ("lost", false, None),
+            ("new", true, None),
+        ] {
+            let found = InCluster {
+                cluster: "new".into(),
+                first_epoch: FIRST,
+                abandoned_below: Epoch(FIRST),
+                is_chosen_state,
+                epoch: Some(Epoch(1)),
+                ..InCluster::default()
+            };
+            let provenance = Provenance {
+                cluster: Some(used_with.into()),
+                ..Provenance::default()
+            };
+            assert_eq!(
+                found.doubt(Epoch(FIRST + 9), &provenance),
+                doubt,
+                "{found:?}"
+            );
+        }
+    }
 
     #[test]
     fn only_a_cluster_that_went_back_gets_the_files() {

@@ -7,8 +7,22 @@ use super::{Node, failed, rejected};
 use crate::{
     codec::wire,
     pb,
-    rules::{Command, Outcome, Worker},
+    rules::{Command, Outcome, State, Worker},
 };
+
+fn worker_stat(state: &State, worker: &Worker) -> pb::WorkerStat {
+    let stop = state.recovery(&worker.name.job).stop.as_ref();
+    pb::WorkerStat {
+        worker: Some(wire::worker_to_pb(&worker.name)),
+        epoch: worker.epoch.0,
+        succession: Some(wire::succession_to_pb(&worker.succession)),
+        lost_epoch: state.lost_epoch(worker).map(|it| it.0),
+        stops: state.stops_of(worker),
+        is_abandoned: worker.is_abandoned,
+        stopped_by: stop.map(|it| it.by.clone()),
+        ..pb::WorkerStat::default()
+    }
+}
 
 impl Node {
     fn endpoints(&self) -> Vec<pb::WorkerEndpoint> {
@@ -118,8 +132,14 @@ impl pb::workers_server::Workers for Node {
         Err(Status::unimplemented("not in the fake"))
     }
 
-    async fn stat(&self, _: Request<pb::WorkerRef>) -> Result<Response<pb::WorkerStat>, Status> {
-        Err(Status::unimplemented("not in the fake"))
+    async fn stat(
+        &self,
+        request: Request<pb::WorkerRef>,
+    ) -> Result<Response<pb::WorkerStat>, Status> {
+        let name = wire::worker_from_pb(Some(request.into_inner())).unwrap();
+        let state = &self.shared().state;
+        let worker = state.worker(&name).map_err(rejected)?;
+        Ok(Response::new(worker_stat(state, worker)))
     }
 
     async fn open(
@@ -230,12 +250,10 @@ impl pb::workers_server::Workers for Node {
         _: Request<pb::ListWorkersRequest>,
     ) -> Result<Response<pb::ListWorkersResponse>, Status> {
         let shared = self.shared();
-        let workers = shared.state.workers().map(|worker| pb::WorkerStat {
-            worker: Some(wire::worker_to_pb(&worker.name)),
-            epoch: worker.epoch.0,
-            succession: Some(wire::succession_to_pb(&worker.succession)),
-            ..pb::WorkerStat::default()
-        });
+        let workers = shared
+            .state
+            .workers()
+            .map(|it| worker_stat(&shared.state, it));
         Ok(Response::new(pb::ListWorkersResponse {
             workers: workers.collect(),
             first_epoch: shared.state.counters().first_epoch.0,

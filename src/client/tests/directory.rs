@@ -10,7 +10,9 @@ use super::super::{
     restore::RestoreOptions,
     testing::{FakeCluster, worker},
 };
-use super::{checkpoint, foreign_takeover, journal, one_node, pattern};
+use super::{
+    checkpoint, foreign_takeover, journal, newest_cluster, one_node, pattern, set_stopped,
+};
 use crate::{
     codec::ops::{Op, OpRecord, encode},
     domain::{JournalKind, Rejected, RestorePoint},
@@ -98,6 +100,35 @@ async fn a_crashed_process_goes_on_where_it_was() {
     assert_eq!(std::fs::read(temp.path().join("f")).unwrap(), b"onetwo");
     dir.checkpoint(checkpoint(2)).await.unwrap();
     assert_eq!(cluster.journal(&journal()).0, local(temp.path()));
+}
+
+#[tokio::test]
+async fn a_directory_goes_on_after_a_stop_of_its_job_but_not_after_a_takeover() {
+    let cluster = newest_cluster().await;
+    let (client, temp) = (cluster.client(&[0]), tempfile::tempdir().unwrap());
+    let refusal = async || {
+        let error = open(&client, temp.path()).await.unwrap_err();
+        error.rejected().cloned()
+    };
+    for number in 1..=3 {
+        let dir = open(&client, temp.path()).await.unwrap();
+        dir.write_at("f", number, b"x").unwrap();
+        dir.checkpoint(checkpoint(number)).await.unwrap();
+        dir.close().await.unwrap();
+        assert_eq!(cluster.journal(&journal()).0, local(temp.path()));
+
+        set_stopped(&cluster, true);
+        assert!(matches!(refusal().await, Some(Rejected::JobStopped { .. })));
+        set_stopped(&cluster, false);
+    }
+
+    cluster.apply(&foreign_takeover(&worker())).unwrap();
+    set_stopped(&cluster, true);
+    set_stopped(&cluster, false);
+    assert!(matches!(
+        refusal().await,
+        Some(Rejected::EpochFenced { .. })
+    ));
 }
 
 #[tokio::test]

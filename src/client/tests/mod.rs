@@ -22,8 +22,9 @@ use super::{
     testing::{FakeCluster, worker},
 };
 use crate::{
-    domain::{CheckpointId, JournalRef, RestorePoint, WorkerRef},
-    rules::{Command, Takeover},
+    domain::{CheckpointId, ClusterVersion, JournalRef, RestorePoint, WorkerRef},
+    pb::change_job::Step,
+    rules::{ChangeJob, Command, RaiseVersion, Takeover},
 };
 
 /// A cluster of one node, its client, and an empty directory.
@@ -44,6 +45,30 @@ pub(crate) fn foreign_takeover(worker: &WorkerRef) -> Command {
         endpoint: None,
         consent: None,
     })
+}
+
+/// A cluster of one node with the newest rules.
+pub(crate) async fn newest_cluster() -> FakeCluster {
+    let cluster = FakeCluster::start(1).await;
+    let raise = Command::RaiseVersion(RaiseVersion {
+        to: ClusterVersion::NEWEST,
+        members: Vec::new(),
+        skip_epochs: 0,
+    });
+    cluster.apply(&raise).unwrap();
+    cluster
+}
+
+/// Stops the worker's job, or starts it.
+pub(crate) fn set_stopped(cluster: &FakeCluster, is_stopped: bool) {
+    let change = Command::ChangeJob(ChangeJob {
+        job: worker().job,
+        by: "an operator".into(),
+        at_unix_ms: 0,
+        id: 0,
+        step: Step::Stopped(is_stopped),
+    });
+    cluster.apply(&change).unwrap();
 }
 
 /// The journal of the worker's directory.

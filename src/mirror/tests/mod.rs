@@ -7,6 +7,7 @@
 
 mod content;
 mod dir;
+mod operator;
 
 use super::{DirMirror, MirrorOptions, MirrorSettings};
 use crate::client::Client;

@@ -222,7 +222,7 @@ impl Examination<'_> {
 
     fn lineage(&self, identity: &WorkerIdentity) -> Result<Lineage, ClientError> {
         let (found, provenance) = (&self.found, &self.provenance);
-        if found.has_abandoned(identity.epoch) {
+        if found.has_abandoned(identity.epoch, provenance) {
             return Ok(Lineage::Abandoned);
         }
         let has_new_id = provenance

@@ -6,8 +6,12 @@ mod stand_in;
 use std::{ops::RangeInclusive, path::PathBuf};
 
 use dos_cluster_tests::{
-    CliOutput, ClusterOptions, TestCluster, cluster::SETTLE_WITHIN, eventually,
-    legacy::GatewayProcess, phase, wait::check,
+    CliOutput, ClusterOptions, TestCluster,
+    cluster::SETTLE_WITHIN,
+    eventually,
+    legacy::{GatewayProcess, LegacyClient},
+    phase,
+    wait::check,
 };
 use stand_in::{Exited, LOG, StandIn};
 
@@ -440,5 +444,51 @@ async fn the_servers_restore_test_covers_the_workers() {
         check(restores["verified_workers"] == 2, || restores.to_string())
     })
     .await;
+    job.cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn survivors_do_not_undo_the_restore_of_an_older_backup() {
+    let mut job = Job::new().await;
+    let [older, newer] = ["older", "newer"].map(|it| job.dir(it).display().to_string());
+    job.begin(2).await;
+    job.run(&job.workers[..2], 1..=3, "good").await;
+    let _ = job.cli(&format!("backup create {older}")).await.done();
+    let line = job.line().await;
+    job.run(&job.workers[..2], 4..=5, "bad").await;
+    let _ = job.cli(&format!("backup create {newer}")).await.done();
+
+    let node = &mut job.cluster.nodes[0];
+    node.kill9();
+    node.wipe();
+    let restore = format!(
+        "backup restore {older} --data-dir {}",
+        node.data_dir.display()
+    );
+    let _ = job
+        .cli(&restore)
+        .await
+        .exits_with(0, &[&newer, "--survivors upload"]);
+    job.cluster.nodes[0].start();
+    job.cluster.ready().await;
+
+    phase("the gateway refuses the survivors, also one that the backup lacks");
+    job.workers[2].begin(0, "10.0.0.3", 3131);
+    let address = &job.gateway.address;
+    for worker in &job.workers {
+        let attempt = worker.connect(address, LOG).await;
+        assert!(attempt.append().await.is_none(), "{}", worker.name);
+    }
+    let mut client = LegacyClient::in_dir(address, "worker2").await;
+    let deleted = client.ask(format!("dApp-worker2.{LOG}").as_bytes()).await;
+    assert!(deleted.unwrap().starts_with(b"ERROR"));
+    assert_eq!(job.line().await, line);
+
+    phase("after its restore the job goes on, and may grow");
+    let _ = job.restore("second", "--all").await.done();
+    let restored = [NAMES[0], NAMES[1]].map(|it| StandIn::new(it, &job.dir("second")));
+    job.run(&restored, 4..=4, "good").await;
+    assert_ne!(job.line().await, line);
+    job.send(&job.workers[2]).await;
     job.cluster.finish().await;
 }
