@@ -13,6 +13,8 @@ from world import Copy, World, now_ms, provided
 # Where the archive is during an outage. The server cannot reach it there, but the commands can.
 MOVED = "archive-moved"
 INCOMPLETE = 6
+# The model restarts workers without a restore, which a cluster refuses if its earlier state was a choice.
+AS_A_LOSS = "--survivors upload"
 
 
 def archive(world: World) -> str:
@@ -267,7 +269,7 @@ def restore_archive_earlier(world: World) -> None:
     time_ms = world.pick(times)
     provided(time_ms >= world.pruned_before_ms)
     lost_ms = lose_cluster(world)
-    result, earlier = run_at(world, f"backup restore {archive(world)} --data-dir server", time_ms)
+    result, earlier = run_at(world, f"backup restore {archive(world)} --data-dir server {AS_A_LOSS}", time_ms)
 
     # A job that is younger than that time is reported as left out.
     if result.code != INCOMPLETE or not world.product.data_dir.exists():
@@ -281,7 +283,7 @@ def restore_archive_earlier(world: World) -> None:
 def restore_backup(world: World) -> None:
     backup = world.pick(world.backups)
     lost_ms = lose_cluster(world)
-    result = world.product.run(f"backup restore {backup.path} --data-dir server").succeeds()
+    result = world.product.run(f"backup restore {backup.path} --data-dir server {AS_A_LOSS}").succeeds()
     start_new_cluster(world, lost_ms, [backup.jobs], result, [])
 
 

@@ -6,12 +6,13 @@ use dos_cluster_tests::{TestCluster, cli};
 
 use super::site::text;
 
-/// Loses all servers, and makes a new cluster of the same size from a backup.
+/// Loses all servers, and makes a new cluster of the same size from a backup, as if any newer one were lost too.
 pub(crate) async fn restore_backup(cluster: &mut TestCluster, backup: &Path) {
     cluster.kill9_all();
     cluster.nodes[0].wipe();
     let to = text(&cluster.nodes[0].data_dir);
     let restore = ["backup", "restore", text(backup), "--data-dir", to];
+    let restore = [&restore[..], &["--survivors", "upload"]].concat();
     let _ = cluster.cli(&restore).await.done();
     grow_from(cluster, 0).await;
 }

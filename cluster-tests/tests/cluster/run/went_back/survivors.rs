@@ -116,6 +116,11 @@ async fn repeated_disasters_issue_no_epoch_twice_and_leave_one_history() {
     let (mut epochs, mut rollback_epochs) = (BTreeSet::new(), BTreeSet::new());
     for way in [latest, &earlier, FROM_BACKUP, FROM_BACKUP, latest] {
         site.disaster(way).await;
+        if way == earlier {
+            let cure = ["on purpose", "worker takeover j/w"];
+            site.exits("enter; write 3", 4, &cure).await;
+            site.sh("$BIN worker takeover j/w").await;
+        }
         let rollback_epoch = site.roll_back().await;
         site.sh(&format!("make {rollback_epoch}:7")).await;
         assert!(epochs.insert(site.sh("cat epoch").await), "{epochs:?}");
@@ -152,8 +157,8 @@ async fn a_directory_uploads_its_journal_even_after_its_start_script_has_opened_
         site.disaster(FROM_BACKUP).await;
         site.sh("$BIN worker open files/w").await;
         work(&site, next).await;
-        let restored = "rm -rf now out; $BIN backup create now >&2
-            $BIN backup restore now files/w --to out >&2; echo $(ls out | grep -v journal)";
+        let restored = "rm -rf out; $BIN backup create now >&2
+            $BIN backup restore now files/w --to out >&2; rm -r now; echo $(ls out | grep -v journal)";
         assert_eq!(site.sh(restored).await, files);
     }
     site.cluster.finish().await;
