@@ -472,6 +472,7 @@ fn rejected_by_job() -> impl Strategy<Value = Rejected> {
             },
             Rejected::WorkerRemoved { worker: worker() },
             Rejected::NotInLine { worker: worker() },
+            Rejected::Abandoned { worker: worker() },
             Rejected::OfRemovedJob { worker: worker() },
             Rejected::CheckpointBeforeLine {
                 worker: worker(),

@@ -11,7 +11,7 @@ use crate::{
         rejected::Rejected,
         token::Epoch,
     },
-    pb::KindSource,
+    pb::{self, KindSource},
     planted::{self, Bug},
 };
 
@@ -42,6 +42,10 @@ pub struct Worker {
     pub kind_source: KindSource,
     /// The journals of a member that a plain writer has created. A rollback leaves them alone, unless its checkpoint covers them.
     pub guest_journals: BTreeSet<JournalName>,
+    /// The stops of its job that have fenced it, if nothing else has since.
+    pub stops: Option<pb::Stops>,
+    /// The operator has restored the cluster to an earlier state, and has not restored the worker or taken it over since.
+    pub is_abandoned: bool,
 }
 
 impl Worker {
@@ -61,6 +65,8 @@ impl Worker {
             kind: WorkerKind::Member,
             kind_source: KindSource::Unspecified,
             guest_journals: BTreeSet::new(),
+            stops: None,
+            is_abandoned: false,
         }
     }
 

@@ -53,8 +53,8 @@ pub(in super::super) struct Append {
     /// Refuse unless the journal ends at this offset
     #[arg(long, value_name = "OFFSET")]
     at: Option<u64>,
-    /// Refuse unless the worker is at this epoch: nobody has taken it over since `worker open` or
-    /// `restore` printed it
+    /// Refuse if the worker was taken over or rolled back since `worker open` or `restore` printed
+    /// this epoch
     #[arg(long, value_name = "EPOCH")]
     epoch: Option<u64>,
 }
@@ -208,7 +208,7 @@ impl Append {
             epoch: self.epoch.map(Epoch),
             ..OpenOptions::plain_writer(&self.journal)
         };
-        let (epoch, is_new) = client.open_worker_with(worker, options).await?;
+        let (epoch, is_new) = client.reopen_worker(worker, options).await?;
         if is_new {
             say_new(context, client, worker).await;
         }

@@ -41,6 +41,7 @@ reasons! {
     UnknownMember(node),
     NotInLine(worker),
     WorkerRemoved(worker),
+    Abandoned(worker),
     OfRemovedJob(worker);
     WrongKind { journal, has, wanted },
     EpochFenced { worker, held, current, succession },

@@ -292,6 +292,8 @@ fn records() -> Vec<(&'static str, Vec<u8>)> {
         kind: crate::domain::WorkerKind::Member,
         kind_source: pb::KindSource::Unspecified,
         guest_journals: Default::default(),
+        stops: None,
+        is_abandoned: false,
     };
     let retired = Worker {
         retired_at_unix_ms: Some(1_700_000_000_000),

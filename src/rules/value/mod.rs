@@ -220,6 +220,8 @@ pub(crate) fn encode_leased_worker(worker: &Worker, lease: Option<&Lease>) -> Ve
         kind_source: worker.kind_source.into(),
         is_removed_by_operator: worker.is_removed_by_operator,
         guest_journals: worker.guest_journals.iter().map(Field::to_pb).collect(),
+        stops: worker.stops,
+        is_abandoned: worker.is_abandoned,
     };
     seal(&stored.encode_to_vec())
 }
@@ -257,6 +259,8 @@ pub(crate) fn decode_worker(raw: Bytes) -> Result<Worker, CodecError> {
         journals: BTreeMap::new(),
         checkpoints: BTreeMap::new(),
         retired_at_unix_ms: stored.retired_at_unix_ms,
+        stops: stored.stops,
+        is_abandoned: stored.is_abandoned,
     })
 }
 

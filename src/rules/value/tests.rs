@@ -130,6 +130,11 @@ fn workers() -> impl Strategy<Value = Worker> {
         |((id, epoch, retired_at_unix_ms), name, succession, endpoint)| Worker {
             endpoint,
             retired_at_unix_ms,
+            stops: retired_at_unix_ms.map(|from_epoch| pb::Stops {
+                from_epoch,
+                is_first_epoch: true,
+            }),
+            is_abandoned: retired_at_unix_ms.is_none(),
             ..Worker::new(WorkerId(id), name, Epoch(epoch), succession)
         },
     )

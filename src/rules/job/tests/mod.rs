@@ -2,6 +2,7 @@ mod consent;
 mod kinds;
 mod output;
 mod removals;
+mod stops;
 mod survivors;
 
 use std::collections::{BTreeMap, BTreeSet};
