@@ -40,7 +40,7 @@ export DOS_TEST_PJDFSTEST = $(PJDFSTEST)/bin/pjdfstest
 export DOS_TEST_FSX = $(FSX)/bin/fsx
 export PATH := $(PROMETHEUS):$(NGINX):$(ETCD):$(TOOLS)/bin:$(PATH):/usr/sbin:/sbin
 ROUNDS ?= 20
-RELEASES = 55a07e0 bd01f1e 5b6b70a bb3fed0 1d9bdee 56d3448 4bb2010 0e49346
+RELEASES = 55a07e0 bd01f1e 5b6b70a bb3fed0 1d9bdee 56d3448 4bb2010 0e49346 ed78fdf
 LAST_RELEASE = $(lastword $(RELEASES))
 RELEASED = $(HOME)/.cache/dos-cluster/released
 RELEASED_PROGRAMS = $(RELEASES:%=$(RELEASED)-%/dos-cluster)
@@ -133,13 +133,13 @@ test: story-programs ## run the unit tests and one end-to-end test for each feat
 	@$(RUNNER) parts test-build unit stories compat
 
 test-long: python ## run the other tests of CI
-	@$(RUNNER) parts runner-test tools long-lanes upgrade-test cluster last-lanes
+	@$(RUNNER) parts runner-test build programs long-lanes cluster last-lanes
 
-# Alone, each of these lanes would leave a core idle: the first mostly waits, and the second mostly
-# compiles one crate. CI adds the linters to the second. `tools` installs all that the lanes share.
-long-lanes: runner
-	@$(RUNNER) lanes 'machines-test power-cuts job-model' \
-		'monitoring-check python-test python-package-wheel csi $(BESIDE_LONG_TESTS)'
+# The tests in these lanes wait for much of their time, and the lanes are about equally long. CI adds the
+# linters to the first, where they compile beside the Python package's tests, which no longer need cargo then.
+long-lanes: runner build programs
+	@$(RUNNER) lanes 'machines-test power-cuts $(BESIDE_LONG_TESTS)' \
+		'monitoring-check python-test job-model python-package-wheel'
 
 # The tests with deadlines leave the cores idle for most of their time.
 last-lanes: runner
@@ -158,13 +158,13 @@ sim-in-advance: python
 # The tests with much load get the optimised program: users run that one, and it needs less than half the CPU time.
 test-release: export DOS_TEST_PROGRAM = $(CARGO_TARGET_DIR)/release/dos-cluster
 test-release: python ## run the slowest tests, before a release
-	@$(RUNNER) parts release-builds jepsen-short release-lanes heavy recipes kubernetes-test \
-		$(patsubst %,upgrade-from-%,$(filter-out $(LAST_RELEASE),$(RELEASES))) dist-test
+	@$(RUNNER) parts release-builds jepsen-short release-lanes heavy recipes csi kubernetes-test \
+		$(RELEASES:%=upgrade-from-%) dist-test
 
-# The optimised build leaves a core idle, which builds the older releases.
+# The optimised build leaves a core idle, which builds the earlier releases.
 release-builds:
 	@$(RUNNER) lanes release release-tools
-release-tools: build programs $(CARGO_DEB) $(RELEASED_PROGRAMS)
+release-tools: build programs $(PJDFSTEST) $(FSX) $(CARGO_DEB) $(RELEASED_PROGRAMS)
 release-lanes: runner
 	@$(RUNNER) lanes machines-release power-cuts-all job-model-soak 'python-package-git install-test features doc-all sim-soak'
 
@@ -234,6 +234,7 @@ compat: build runner
 # Tests on real processes. The profile of the same name in .config/nextest.toml selects them.
 stories timed: story-programs
 heavy recipes: programs
+heavy: $(PJDFSTEST) $(FSX)
 stories timed heavy recipes: build runner
 	@NEXTEST_PROFILE=$@ $(TEST) --test cluster
 
@@ -367,8 +368,8 @@ $(RELEASES:%=archive-%): archive-%: $(RELEASED)-%/dos-cluster runner story-progr
 	@DOS_TEST_PROGRAM=$< $(TEST) --test compat --run-ignored only make_an_archive
 
 # make crash-COMMIT has a release crash with a full log, and packs that. As root.
-$(RELEASES:%=crash-%): crash-%: $(RELEASED)-%/dos-cluster $(RELEASED)-0e49346/dos-cluster
-	unshare --net --mount python3 -B cluster-tests/compat/crash.py $< $(RELEASED)-0e49346/dos-cluster cluster-tests/compat/data/crashed-$*.tar.xz
+$(RELEASES:%=crash-%): crash-%: $(RELEASED)-%/dos-cluster $(RELEASED)-$(LAST_RELEASE)/dos-cluster
+	unshare --net --mount python3 -B cluster-tests/compat/crash.py $< $(RELEASED)-$(LAST_RELEASE)/dos-cluster cluster-tests/compat/data/crashed-$*.tar.xz
 
 # Records the flags, JSON, metrics and gRPC of the last release, which `make compat` then requires. As root.
 record-release: $(RELEASED)-$(LAST_RELEASE)/dos-cluster runner story-programs
@@ -445,13 +446,6 @@ corpus: packages $(CARGO_FUZZ)
 		rm -r $$minimised; \
 	done
 
-# What `make test-long` installs once for a machine. The last release is compiled while the others are downloaded.
-tools: build
-	@$(MAKE) --silent $(RELEASED)-$(LAST_RELEASE)/dos-cluster & release=$$!; \
-		$(MAKE) --silent programs; others=$$?; \
-		wait $$release && exit $$others
-	rm -rf $(CARGO_TARGET_DIR)-released
-
 python:
 	@.ci/packages python3=python3
 
@@ -466,7 +460,7 @@ story-programs:
 	@[ $$(id -u) != 0 ] || .ci/packages ip=iproute2 pgrep=procps mkfs.ext4=e2fsprogs curl=curl setfacl=acl setfattr=attr
 
 # What the other tests on real processes run.
-programs: story-programs $(PYTHON)/installed $(DOS_TEST_SERVERS) $(PJDFSTEST) $(FSX) $(PROMETHEUS) $(NGINX) $(ETCD)
+programs: story-programs $(PYTHON)/installed $(DOS_TEST_SERVERS) $(PROMETHEUS) $(NGINX) $(ETCD)
 	@NO_RECOMMENDS=1 .ci/packages chromium=chromium curl=curl git=git haproxy=haproxy redis-cli=redis-tools /usr/bin/time=time openssl=openssl \
 		crun=crun mkfs.xfs=xfsprogs mosquitto=mosquitto podman=podman strace=strace
 	@# That is the server too, without the service that its own package would start.
@@ -483,7 +477,7 @@ $(NGINX): DEBS = nginx
 $(ETCD): DEBS = etcd-server etcd-client
 # Only unpacked: installed, Debian's packages would start services.
 $(PROMETHEUS) $(NGINX) $(ETCD):
-	[ $$(id -u) != 0 ] || apt-get update -qq
+	[ $$(id -u) != 0 ] || flock --close /var/lib/apt apt-get update -qq
 	mkdir -p $(@D:/usr=) && cd $(@D:/usr=) && apt-get download -qq $(DEBS) && \
 		for package in *.deb; do dpkg -x $$package . && rm $$package || exit; done
 
