@@ -25,6 +25,7 @@ LEGACY = ("127.0.0.1", 25031)
 # A rewound journal has this much padding.
 PADDED_BYTES = 512 << 20
 USAGE_ERROR = 2
+REFUSED = 4
 Done = subprocess.CompletedProcess[bytes]
 
 
@@ -74,7 +75,18 @@ class Release:
                 name = f"{job}/{worker}"
                 epoch = "--epoch " + self.basic(f"worker open {name}")
                 self.basic(f"journal append {name}/state {epoch}", f"{checkpoint}\n")
-                self.basic(f"checkpoint commit {name} {checkpoint} {epoch}")
+                self.commit(f"{name} {checkpoint} {epoch}")
+
+    def commit(self, arguments: str) -> None:
+        """From 0.7.0 on, a release refuses some checkpoints, or wants `--complete` for them."""
+        for flag in "", "--complete":
+            line = f"checkpoint commit {arguments} {flag}"
+            words = [self.client, *line.split()]
+            done = subprocess.run(words, capture_output=True, check=False)
+            if done.returncode != REFUSED:
+                done.check_returncode()
+                return
+        print(f"left out: {line}: {done.stderr[:150]!r}", file=sys.stderr)
 
 
 def discard_and_mix_checkpoints(it: Release) -> None:
@@ -111,6 +123,25 @@ def discard_and_mix_checkpoints(it: Release) -> None:
     if it.tries("job rm renamed"):
         it.checkpoints("renamed", "1", "c")
         it.tries("worker takeover renamed/a --at line")
+
+
+def mix_kinds(it: Release) -> None:
+    """Gives jobs with checkpoints a mirror and a plain writer, which count as members."""
+    for job in "held", "emptied":
+        it.checkpoints(job, "1 2", "a")
+        Path(f"../{job}").mkdir()
+        Path(f"../{job}/access.log").write_text("GET /\n")
+        it.tries(f"mirror ../{job} --job {job} --worker logs --journal *.log --once")
+        it.basic(f"journal append {job}/producer/events", "order\n")
+        it.checkpoints(job, "3", "a")
+    it.tries("job rollback emptied")
+    it.tries("restore --job emptied --all --to ../emptied-all")
+
+    # A removed worker comes back with its next append, and a stop fences a mirror.
+    it.tries("worker rm held/producer")
+    it.run("journal append held/producer/events", stdin="again\n")
+    it.tries("job stop held")
+    it.tries("job start held")
 
 
 def use_run(it: Release) -> None:
@@ -224,6 +255,7 @@ def fill_and_crash(it: Release) -> None:
         use_run(it)
         use_wallaroo(it)
         discard_and_mix_checkpoints(it)
+        mix_kinds(it)
         Path("expected.json").write_text(json.dumps(record(it)))
     finally:
         server.kill()
@@ -235,7 +267,7 @@ def fill_and_crash(it: Release) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("program", type=Path, help="the release's dos-cluster")
-    parser.add_argument("client", type=Path, help="dos-cluster 0.6.0")
+    parser.add_argument("client", type=Path, help="the last release's dos-cluster")
     parser.add_argument("archive", type=Path)
     arguments = parser.parse_args()
     release = Release(arguments.program, arguments.client)

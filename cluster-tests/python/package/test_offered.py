@@ -12,8 +12,8 @@ from types import SimpleNamespace
 import dos_cluster
 
 DATA = Path(__file__).parents[2] / "compat/data"
-# `upgrading.md` has the step for this.
-BREAKS = {"Cluster.read: confirmed no longer defaults to False"}
+# Each deliberate break needs a step in `upgrading.md`.
+BREAKS: set[str] = set()
 POSITIONAL = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
 NAMED = (Parameter.KEYWORD_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
 

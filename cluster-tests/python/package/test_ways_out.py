@@ -118,7 +118,7 @@ class WaysOut(WithServers):
             AssertionError, "no such path", self.fetch, "restore --copy", "--path x"
         )
 
-    def test_a_directory_of_the_last_release_is_migrated(self) -> None:
+    def test_a_directory_of_release_0_6_is_migrated(self) -> None:
         worker = f"{self.name}/w"
         self.servers.dos(f"worker open {worker}")
         self.servers.dos(

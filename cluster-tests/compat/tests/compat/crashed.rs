@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dos_cluster_tests::{phase, raw};
+use dos_cluster_tests::raw;
 use serde_json::Value;
 
 use crate::{
@@ -19,7 +19,6 @@ fn lengths(answer: &Value) -> Value {
 }
 
 async fn assert_replayed(archive: &str) {
-    phase(archive);
     let cluster = open(archive, Some(Duration::ZERO)).await;
     let expected = std::fs::read(cluster.dir().join("expected.json")).unwrap();
     let expected: Value = serde_json::from_slice(&expected).unwrap();
@@ -45,13 +44,36 @@ async fn assert_replayed(archive: &str) {
     cluster.finish().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_log_of_each_crashed_release_is_replayed_to_the_same_state() {
-    let files = std::fs::read_dir(data_file("")).unwrap();
-    let names = files.map(|it| it.unwrap().file_name().into_string().unwrap());
-    let crashed: Vec<_> = names.filter(|it| it.starts_with("crashed-")).collect();
-    assert!(!crashed.is_empty());
-    for archive in crashed {
-        assert_replayed(&archive).await;
+/// Makes a test for each release, so that they run side by side.
+macro_rules! replays {
+    ($($test:ident: $commit:literal,)*) => {
+        const ARCHIVES: &[&str] = &[$(concat!("crashed-", $commit, ".tar.xz")),*];
+        $(
+            #[tokio::test(flavor = "multi_thread")]
+            async fn $test() {
+                assert_replayed(concat!("crashed-", $commit, ".tar.xz")).await;
+            }
+        )*
+    };
+}
+
+replays! {
+    the_log_of_55a07e0_is_replayed_to_the_same_state: "55a07e0",
+    the_log_of_bd01f1e_is_replayed_to_the_same_state: "bd01f1e",
+    the_log_of_5b6b70a_is_replayed_to_the_same_state: "5b6b70a",
+    the_log_of_bb3fed0_is_replayed_to_the_same_state: "bb3fed0",
+    the_log_of_1d9bdee_is_replayed_to_the_same_state: "1d9bdee",
+    the_log_of_56d3448_is_replayed_to_the_same_state: "56d3448",
+    the_log_of_4bb2010_is_replayed_to_the_same_state: "4bb2010",
+    the_log_of_0e49346_is_replayed_to_the_same_state: "0e49346",
+    the_log_of_ed78fdf_is_replayed_to_the_same_state: "ed78fdf",
+}
+
+#[test]
+fn each_crashed_log_has_a_test() {
+    for file in std::fs::read_dir(data_file("")).unwrap() {
+        let name = file.unwrap().file_name().into_string().unwrap();
+        let is_left_out = name.starts_with("crashed-") && !ARCHIVES.contains(&name.as_str());
+        assert!(!is_left_out, "add {name} to `replays!`");
     }
 }

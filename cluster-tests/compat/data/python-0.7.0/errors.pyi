@@ -10,7 +10,23 @@ class Fenced(Error):
 
 
 class RolledBack(Error):
-    """The job has gone back to a checkpoint. Resume the worker."""
+    """The job has gone back to a checkpoint, or was stopped. Resume the worker."""
+
+
+class Rewound(RolledBack):
+    """Confirmed bytes were discarded. Retract what you have read from the offset `position`
+    on, and go on at `cursor`."""
+
+    position: int
+    cursor: str
+
+
+class Released(Error):
+    """The worker has released the bytes to read. The rest begins at the offset `position`,
+    and `cursor` goes on there."""
+
+    position: int
+    cursor: str
 
 
 class FileChanged(Error):
