@@ -7,10 +7,7 @@ use crate::{
     client::{Client, ClientError, Consent, Effect},
     codec::wire::checkpoint_id_from_pb,
     console::{Context, Failure, counted, output::plain},
-    domain::{
-        CheckpointId, ClusterVersion, Rejected, RestorePoint, WorkerRef,
-        rejected::checkpoints_in_words,
-    },
+    domain::{CheckpointId, Rejected, WorkerRef, rejected::checkpoints_in_words},
 };
 
 /// What `--yes` gives to a takeover. It never lets one worker go back without the others.
@@ -65,30 +62,6 @@ pub(super) async fn ask_if_needed<T>(
             .talk("note: `dos-cluster restore --copy` gives the files, and changes nothing");
         confirm(context, &question, &[&name]).await?;
         *consent = true;
-    }
-}
-
-/// Refuses a takeover at a named checkpoint if the servers would not check what it discards.
-pub(super) async fn require_checking_servers(
-    client: &Client,
-    worker: &WorkerRef,
-    (point, given): (RestorePoint, Consent),
-) -> Result<(), Failure> {
-    if given.discard || !matches!(point, RestorePoint::Checkpoint(_)) {
-        return Ok(());
-    }
-    match client.version_for(&worker.job).await {
-        Ok(version) if version < ClusterVersion::CONSENT => Err(Failure {
-            effect: Some(Effect::None),
-            ..Failure::refused(format!(
-                "cannot take {worker} over at a checkpoint: not all servers are upgraded, so they \
-                 would discard later checkpoints without asking"
-            ))
-            .try_next("the same with --yes, to discard them")
-        }),
-        // The takeover has better words for an unknown job.
-        Err(error) if error.rejected().is_none() => Err(error.into()),
-        _ => Ok(()),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Calls about a job as a whole: its rollbacks and savepoints.
 
 use super::{
-    Client, ClientError, Consent, Effect, Floor, TakeoverOptions,
+    Client, ClientError, Consent, Floor, TakeoverOptions,
     call::{NodeCall, stub},
     calls::{bad_answer, unary},
 };
@@ -9,8 +9,8 @@ use crate::{
     codec::wire::{checkpoint_id_from_pb, checkpoint_id_to_pb},
     domain::wire::Field,
     domain::{
-        CheckpointId, ClusterVersion, Epoch, JobName, Rejected, RestorePoint, TakenOver,
-        WorkerName, WorkerRef,
+        CheckpointId, ClusterVersion, Epoch, JobName, RestorePoint, TakenOver, WorkerName,
+        WorkerRef,
     },
     env::rng,
     pb::{self, change_job::Step, jobs_client::JobsClient},
@@ -49,8 +49,8 @@ impl Client {
     ///
     /// # Errors
     /// `Rejected` with `NoRecoveryLine` or `UnknownCheckpoint`, or if the rollback needs more
-    /// [consent](RollbackOptions::consent); `Failed` without effect if a savepoint is in the way,
-    /// or a server is older than 0.5.0; or as any call.
+    /// [consent](RollbackOptions::consent); `Failed` without effect if a savepoint is in the way;
+    /// or as any call.
     pub async fn roll_back_job(
         &self,
         job: &JobName,
@@ -73,18 +73,6 @@ impl Client {
         let planned = self.send_rollback(request(target.clone(), true)).await?;
         if options.dry_run || planned.is_done {
             return Ok(planned);
-        }
-        // Servers of 0.6.0 do not ask for consent themselves.
-        if let Ok(newest) = checkpoint_id_from_pb(planned.discarded_line)
-            && !options.consent.discard
-        {
-            let rejected = Box::new(Rejected::DiscardsCheckpoints {
-                job: job.clone(),
-                after: checkpoint_id_from_pb(planned.checkpoint).ok(),
-                newest,
-            });
-            let effect = Effect::None;
-            return Err(ClientError::Rejected { rejected, effect });
         }
 
         // With the epoch in it, an attempt that arrives late does not end the next run.
@@ -122,7 +110,7 @@ impl Client {
         if version < ClusterVersion::OLDEST_SERVED {
             return Err(ClientError::Refused {
                 what: format!("use job {job}"),
-                why: "the servers run a release before 0.6.0, which this client does not support: upgrade them first".into(),
+                why: "the servers run a release before 0.7.0, which this client does not support: upgrade them first".into(),
             });
         }
         Ok(version)
@@ -190,8 +178,7 @@ impl Client {
     /// workers can be restored at a checkpoint alone.
     ///
     /// # Errors
-    /// `Rejected` with `UnknownJob`; `Failed` without effect until all servers are upgraded; or as
-    /// any call.
+    /// `Rejected` with `UnknownJob`; or as any call.
     pub async fn set_independent(&self, job: &JobName, is: bool) -> Result<(), ClientError> {
         let what = format!("set whether the workers of job {job} are independent");
         let request = change(job, 0, Step::Independent(is));
@@ -202,7 +189,7 @@ impl Client {
     /// `run` to end. No data changes. `by` says who asks, as free text.
     ///
     /// # Errors
-    /// `Rejected` with `UnknownJob`; `Refused` until all servers are upgraded; or as any call.
+    /// `Rejected` with `UnknownJob`; or as any call.
     pub async fn stop_job(&self, job: &JobName, by: &str) -> Result<(), ClientError> {
         self.set_stopped(job, true, by).await
     }
@@ -210,17 +197,14 @@ impl Client {
     /// Lets a stopped job go on, and starts all its programs under `run`.
     ///
     /// # Errors
-    /// `Rejected` with `UnknownJob`; `Refused` until all servers are upgraded; or as any call.
+    /// `Rejected` with `UnknownJob`; or as any call.
     pub async fn start_job(&self, job: &JobName, by: &str) -> Result<(), ClientError> {
         self.set_stopped(job, false, by).await
     }
 
     async fn set_stopped(&self, job: &JobName, is: bool, by: &str) -> Result<(), ClientError> {
         let what = format!("{} job {job}", if is { "stop" } else { "start" });
-        if self.version_for(job).await? < ClusterVersion::CONSENT {
-            let why = "this needs version 18 of the cluster: upgrade all servers first".into();
-            return Err(ClientError::Refused { what, why });
-        }
+        self.version_for(job).await?;
         let mut request = change(job, 0, Step::Stopped(is));
         request.by = by.into();
         self.change_job(&what, request).await.map(drop)

@@ -55,7 +55,7 @@ impl ClusterVersion {
     pub(crate) const FORWARDING_TLS: Self = Self(18);
     /// That of the last release. A cluster below it serves nothing but its status and changes of its members, until its leader has raised
     /// the version. Only the rules that replay old logs may ask for an earlier version.
-    pub(crate) const OLDEST_SERVED: Self = Self(17);
+    pub(crate) const OLDEST_SERVED: Self = Self(18);
     /// The state's hash covers the records that each command has changed, and each outcome travels as itself.
     pub(crate) const HASHED_CHANGES: Self = Self(18);
     /// The servers list what has happened, and keep what hosts say of themselves.

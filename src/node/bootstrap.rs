@@ -97,7 +97,7 @@ async fn candidate(context: &NodeContext, address: &str) -> Result<Candidate, No
     }
     if version_of(&probed) < ClusterVersion::OLDEST_SERVED {
         return Err(peer(
-            "it runs a release before 0.6.0; install the release that the others run".into(),
+            "it runs a release before 0.7.0; install the release that the others run".into(),
         ));
     }
     Ok(Candidate {

@@ -108,8 +108,8 @@ pub enum Fault {
     Copy(String),
     /// A member runs a release from which there is no upgrade node by node.
     #[error(
-        "member {0} runs a release before 0.6.0, which cannot share a cluster with this one: upgrade all \
-         servers to 0.6.0 first, or stop all of them before you start any with this release"
+        "member {0} runs a release before 0.7.0, which cannot share a cluster with this one: upgrade all \
+         servers to 0.7.0 first, or stop all of them before you start any with this release"
     )]
     OldMember(crate::domain::NodeId),
     /// The node ended itself, because a write or sync failed, or Raft stopped.

@@ -14,14 +14,14 @@ use super::{
 };
 use crate::{
     codec::wire::{ErrorCode, detail_of},
-    domain::{ClusterVersion, NodeId},
+    domain::NodeId,
     env::{
         net,
         time::{self, Instant},
     },
     pb::{self, forward_client::ForwardClient},
     raft::{Group, ProposeError, Proposed},
-    rules::{Command, Outcome, outcome_from_pb, outcome_to_pb},
+    rules::{Command, outcome_from_pb, outcome_to_pb},
 };
 
 /// Pause between two attempts.
@@ -121,14 +121,13 @@ impl Router {
                 header: Some(self.group.peers().header(leader)),
                 command: Some(wire.clone()),
             };
-            let read_old = command.reader_of_old();
             async move {
                 match client.propose(request).await {
                     Ok(response) => {
                         let response = response.into_inner();
                         let answer = outcome_from_pb(response.outcome).map_err(NodeError::from);
                         Attempt::Done(answer.map(|answer| Proposed {
-                            answer: answer.map(read_old),
+                            answer,
                             log_index: response.log_index,
                         }))
                     }
@@ -310,13 +309,7 @@ fn settle_status<T>(status: &Status) -> Attempt<T> {
 }
 
 /// Converts the decision on a forwarded command to a message.
-pub(super) fn propose_response(
-    mut proposed: Proposed,
-    version: ClusterVersion,
-) -> pb::ProposeResponse {
-    if version < ClusterVersion::HASHED_CHANGES {
-        proposed.answer = proposed.answer.map(Outcome::into_old);
-    }
+pub(super) fn propose_response(proposed: Proposed) -> pb::ProposeResponse {
     pb::ProposeResponse {
         outcome: Some(outcome_to_pb(proposed.answer)),
         log_index: proposed.log_index,

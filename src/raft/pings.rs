@@ -250,7 +250,7 @@ impl Pings {
         }
     }
 
-    /// Goes with each [`Self::message`]. Servers of 0.6.0 read these values from the metadata.
+    /// Goes with each [`Self::message`]. Servers of 0.7.0 read these values from the metadata.
     pub(super) fn metadata(&self) -> MetadataMap {
         let stay = self.leader_stays_until().duration_since(Instant::now());
         let mut metadata = MetadataMap::new();

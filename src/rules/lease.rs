@@ -210,13 +210,6 @@ impl pb::Lease {
     }
 }
 
-impl pb::Runner {
-    /// Whether its program is known to keep running after the lease has run out.
-    pub(crate) fn outlives_lease(&self) -> bool {
-        self.halts == Some(false)
-    }
-}
-
 impl pb::CopyPosition {
     pub(crate) fn is_newer_than(self, other: Self) -> bool {
         (self.epoch, self.end, self.is_complete) > (other.epoch, other.end, other.is_complete)

@@ -44,8 +44,6 @@ pub(super) struct Candidate<'a> {
     pub(super) volume: watch::Sender<Option<pb::StatResponse>>,
     /// Whether the lease is taken from a live holder.
     seizes: bool,
-    /// Whether Kubernetes has decided that a silent holder is gone.
-    is_for_pods: bool,
     /// Whether a live holder is waited for.
     pub(super) stands_by: bool,
     /// The cluster in which the worker was last seen in its job. If it is removed there, this process must not bring it back.
@@ -82,7 +80,6 @@ impl<'a> Candidate<'a> {
             standing: watch::Sender::default(),
             volume: watch::Sender::default(),
             seizes: run.take_over && held_in.is_none(),
-            is_for_pods: run.is_for_pods,
             stands_by: false,
             active_in: held_in,
             has_revived: false,
@@ -122,9 +119,6 @@ impl<'a> Candidate<'a> {
                 Chance::Held => {
                     return Err(host.held_by(&self.seen.0.holder.clone().unwrap_or_default()));
                 }
-                Chance::AfterTakeOver if !self.stands_by => {
-                    return Err(host.refuse(self.may_still_run()));
-                }
                 Chance::Removed => return Err(host.refuse("it was removed")),
                 wait => wait,
             };
@@ -142,13 +136,7 @@ impl<'a> Candidate<'a> {
                 Some(it) if wait == Chance::AfterLease => {
                     wait_for(it.lease_ms).saturating_sub(it.silent_for)
                 }
-                _ if matches!(
-                    wait,
-                    Chance::AfterStart | Chance::AfterDeploy | Chance::AfterTakeOver
-                ) =>
-                {
-                    RENEW_EVERY
-                }
+                _ if matches!(wait, Chance::AfterStart | Chance::AfterDeploy) => RENEW_EVERY,
                 _ => DECIDE_EVERY,
             };
             if self.stands_by && wait == Chance::AfterLease {
@@ -240,7 +228,6 @@ impl<'a> Candidate<'a> {
                 lease_ms: holder.lease_ms,
                 silent_for: self.silence.so_far(),
                 is_alive,
-                outlives_lease: holder.outlives_lease() && !self.is_for_pods,
             }),
             went_back: went_back.then(|| WentBack {
                 seen_for: now.saturating_sub(began),
@@ -319,18 +306,8 @@ impl<'a> Candidate<'a> {
                     "this host has missed a deploy, so it does not take over; repeat that deploy, or allow it by `dos-cluster worker start --outdated {worker}`"
                 ));
             }
-            (Chance::AfterTakeOver, _) => self.host.note(self.may_still_run()),
             _ => {}
         }
-    }
-
-    fn may_still_run(&self) -> String {
-        let holder = self.seen.0.holder.clone().unwrap_or_default().host;
-        format!(
-            "the primary, {holder}, is silent, but its program may still run: before release \
-             0.7.0, `run` freezes a program only with --standby. Make sure that the program has \
-             stopped, and then use --take-over"
-        )
     }
 
     fn announce(&self, holder: Option<&pb::Runner>) {

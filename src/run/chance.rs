@@ -41,8 +41,6 @@ pub(super) struct Holder {
     pub(super) silent_for: Duration,
     /// Whether it was seen to renew the lease.
     pub(super) is_alive: bool,
-    /// Whether its program may still run when the lease has run out.
-    pub(super) outlives_lease: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -69,8 +67,6 @@ pub(super) enum Chance {
     AfterStart,
     /// This host must be deployed again, or be allowed to run its old version.
     AfterDeploy,
-    /// The holder is silent, but only the operator can know that its program has stopped.
-    AfterTakeOver,
     Held,
     Removed,
 }
@@ -97,7 +93,6 @@ pub(super) fn decide(facts: &Facts) -> Chance {
         _ if facts.seizes => Chance::Now,
         _ if facts.is_outdated => Chance::AfterDeploy,
         (Some(holder), _) if holder.is_alive && !facts.stands_by => Chance::Held,
-        (None, _) if facts.holder.is_some_and(|it| it.outlives_lease) => Chance::AfterTakeOver,
         _ if is_outdone => Chance::AfterOffer,
         (_, Some(wait)) => Chance::AfterOthers(wait),
         (Some(_), None) => Chance::AfterLease,
@@ -122,8 +117,7 @@ mod tests {
     #[rustfmt::skip]
     fn a_program_starts_only_when_no_other_runs_and_no_newer_copy_is_expected() {
         let ms = Duration::from_millis;
-        let holder = |silent_ms, is_alive| Some(Holder { lease_ms: 2_000, silent_for: ms(silent_ms), is_alive, outlives_lease: false });
-        let runs_on = holder(2_502, false).map(|it| Holder { outlives_lease: true, ..it });
+        let holder = |silent_ms, is_alive| Some(Holder { lease_ms: 2_000, silent_for: ms(silent_ms), is_alive });
         let back = |seen_ms, has_followed: bool| Some(WentBack { seen_for: ms(seen_ms), lease_ms: 2_000, was_holder: !has_followed });
         let at = |epoch, end| Some(CopyPosition { epoch, end, is_complete: false });
         let alone = Facts::default();
@@ -137,8 +131,6 @@ mod tests {
             ("a holder that may be dead", Facts { holder: holder(2_501, false), ..alone }, AfterLease),
             ("a dead holder", Facts { holder: holder(2_502, false), ..alone }, Now),
             ("a holder that has died", Facts { holder: holder(2_502, true), ..standby }, Now),
-            ("a silent holder whose program is not frozen", Facts { holder: runs_on, ..standby }, AfterTakeOver),
-            ("the same, with --take-over", Facts { holder: runs_on, ..seizing }, Now),
             ("a stopped worker", Facts { is_stopped: true, ..seizing }, AfterStart),
             ("a host that has missed a deploy", Facts { is_outdated: true, ..standby }, AfterDeploy),
             ("a removed worker", Facts { is_removed: true, ..seizing }, Removed),

@@ -56,7 +56,7 @@ impl Installed {
 
     /// Whether its servers cannot share a cluster with those of this program.
     pub(super) fn is_too_old(&self) -> bool {
-        numbers(&self.version) < numbers("0.6.0")
+        numbers(&self.version) < numbers("0.7.0")
     }
 
     pub(super) fn is_newer(&self) -> bool {

@@ -140,8 +140,8 @@ impl Server {
             problems.add(
                 &machine.name,
                 format!(
-                    "it runs version {version}, and only 0.6.0 is upgraded server by server; run this command with \
-                     dos-cluster 0.6.0 first, or stop all servers and install {VERSION} by hand"
+                    "it runs version {version}, and only 0.7.0 is upgraded server by server; run this command with \
+                     dos-cluster 0.7.0 first, or stop all servers and install {VERSION} by hand"
                 ),
             );
         } else if let Some(why) = installed.outdated_package() {

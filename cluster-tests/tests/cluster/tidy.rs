@@ -102,7 +102,8 @@ fn upward(module: &str, source: &str) -> Vec<String> {
 /// rules that replay old logs ask for a cluster version that no server has any more.
 fn misplaced(module: &str, source: &str) -> Vec<String> {
     const WHOLE: [&str; 6] = ["client", "codec", "domain", "mirror", "rules", "volume"];
-    const OLD_VERSIONS: &str = "RETENTION FOLDING PRUNING AGREED_TIME LEASES HISTORY BOOKMARKS CONTROL DATING PIECES DEPLOYS XATTRS JOBS ROLLBACKS";
+    const OLD_VERSIONS: &str = "RETENTION FOLDING PRUNING AGREED_TIME LEASES HISTORY BOOKMARKS CONTROL DATING PIECES DEPLOYS XATTRS JOBS ROLLBACKS \
+        DEPLOY_RECORDS JOB_LIMITS CONSENT FORWARDING_TLS HASHED_CHANGES EVENTS";
     let is_misplaced = |line: &&str| {
         let asks_feature = line.contains("feature = ");
         let version = line

@@ -95,7 +95,7 @@ impl Upload<'_> {
                     if condition != Condition::Damaged {
                         self.refuse_archived(&stored, condition).await?;
                         lock.guard(stored.write(self.bucket)).await?;
-                        self.note_check(&stored, source.image.can_check).await?;
+                        self.note_check(&stored).await?;
                         return Ok(stored);
                     }
                     let address = &self.bucket.address;
@@ -117,11 +117,8 @@ impl Upload<'_> {
         }
     }
 
-    /// Has the member look for corruption in the image that was uploaded, if its release can do that.
+    /// Has the member look for corruption in the image that was uploaded.
     async fn check(&self, source: &BackupSource) -> Result<(), Failure> {
-        if !source.image.can_check {
-            return Ok(());
-        }
         let Some(what) = self.client.check_backup(source).await? else {
             return Ok(());
         };
@@ -133,12 +130,8 @@ impl Upload<'_> {
             .try_next("the same command, once the server has repaired its data"))
     }
 
-    /// Tells `prune` whether it may give up older backups for this one.
-    async fn note_check(&self, stored: &Stored, is_checked: bool) -> Result<(), Failure> {
-        if !is_checked {
-            self.say("note: the server's release cannot check its data for corruption, so `backup prune` relies on this backup only after `backup verify`");
-            return Ok(());
-        }
+    /// Tells `prune` that it may give up older backups for this one.
+    async fn note_check(&self, stored: &Stored) -> Result<(), Failure> {
         let name = sound(stored);
         Ok(self.bucket.put(Folder::Checks, &name, Bytes::new()).await?)
     }

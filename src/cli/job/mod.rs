@@ -151,7 +151,7 @@ impl JobRow {
     fn of(stat: pb::JobStat) -> Self {
         let retention = stat.retention.map(Retention::from).unwrap_or_default();
         Self {
-            has_checkpoints: has_checkpoints(&stat),
+            has_checkpoints: stat.has_checkpoints,
             job: stat.job,
             workers: stat.workers,
             retired_workers: stat.retired,
@@ -264,11 +264,6 @@ async fn show(context: &Context, job: &JobName, floor: FloorArguments) -> Result
         .output
         .say_if_stale(listed.stale, listed.applied_index);
     Ok(Exit::Done)
-}
-
-/// A server of release 0.6.0 tells only the recovery line.
-fn has_checkpoints(job: &pb::JobStat) -> bool {
-    job.has_checkpoints || job.line.is_some()
 }
 
 /// What a job keeps, given its number of old checkpoints if it has checkpoints at all.

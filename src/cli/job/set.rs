@@ -234,7 +234,7 @@ impl Set {
 
         let has_checkpoints = job.is_none()
             || self.keep_checkpoints.is_some()
-            || listed.jobs.iter().any(super::has_checkpoints);
+            || listed.jobs.iter().any(|job| job.has_checkpoints);
         let who = match job {
             Some(job) => format!("job {job} keeps"),
             None => "jobs without a setting of their own keep".to_owned(),

@@ -240,9 +240,6 @@ impl Restore {
             return Box::pin(dry_run(context, client, options, rollback_epoch)).await;
         }
 
-        if !is_copy {
-            consent::require_checking_servers(client, &worker, (point, options.consent)).await?;
-        }
         let earlier = when.map(|when| Earlier {
             when,
             until_unix_ms: None,

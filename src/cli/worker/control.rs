@@ -237,22 +237,9 @@ impl Control {
             let host = &holder.host;
             silence.hear(lease.revision);
             if silence.so_far() >= Silences::lost_after(Duration::from_millis(holder.lease_ms)) {
-                let doubt = format!(
-                    "{host} is silent, but its program may still run: before release 0.7.0, `run` \
-                     freezes a program only with --standby"
-                );
-                if holder.outlives_lease() {
-                    return Err(Failure::error(doubt).try_next(
-                        "make sure that the program has stopped; then `dos-cluster worker start`, \
-                         and `dos-cluster run --take-over` on any host",
-                    ));
-                }
-                let is_freed = client
+                client
                     .free_lease(&self.worker, lease.revision, "dos-cluster worker stop")
                     .await?;
-                if is_freed && !holder.halts.unwrap_or(holder.guarded) {
-                    warn(format!("warning: {doubt}"));
-                }
             } else if lease.serves() && doubt_from.take_if(|it| Instant::now() >= *it).is_some() {
                 warn(format!("note: {host} has not reacted yet"));
             }

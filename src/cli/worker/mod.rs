@@ -259,7 +259,6 @@ async fn takeover(
     let client = context.client()?;
     let point = options.point;
     client.refuse_lone_cut(worker, point).await?;
-    consent::require_checking_servers(&client, worker, (point, options.consent)).await?;
     let request = async |consent| {
         let _progress = Progress::spinner(format!("take {worker} over"));
         let options = TakeoverOptions {

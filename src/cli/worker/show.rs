@@ -30,7 +30,7 @@ struct Shown {
     /// `null`: nobody runs it.
     holder: Option<String>,
     standbys: Vec<Standby>,
-    /// The primary first. Hosts of release 0.6.0 are missing.
+    /// The primary first.
     limits: Vec<Limit>,
     /// `null` if the primary has had none in the last minute.
     commits: Option<Commits>,

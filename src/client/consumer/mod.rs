@@ -197,12 +197,6 @@ impl Consumer {
         };
         let only_confirmed = match extent {
             Extent::Usual => !is_own && stat.awaits_checkpoints(),
-            Extent::Confirmed | Extent::Followed if stat.confirmed.is_none() => {
-                return Err(ClientError::Refused {
-                    what: format!("read the confirmed bytes of journal {journal}"),
-                    why: "a server runs release 0.6.0; upgrade the servers first".into(),
-                });
-            }
             Extent::Confirmed | Extent::Followed => true,
             Extent::Durable => false,
         };

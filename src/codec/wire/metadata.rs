@@ -1,4 +1,4 @@
-//! Arguments of calls that travel as metadata, where 0.6.0 expects them. `journals.proto` explains them.
+//! Arguments of calls that travel as metadata, where 0.7.0 expects them. `journals.proto` explains them.
 
 use tonic::metadata::MetadataMap;
 

@@ -28,8 +28,6 @@ use crate::{
 /// What gRPC puts before a message: whether it is compressed, and its length.
 const PREFIX_BYTES: usize = 5;
 
-const CALLS_OF_OLD_CLIENTS: [&str; 2] = ["/dos.v1.Journals/Outline", "/dos.v1.Journals/Fold"];
-
 /// Puts the check before all of a port's services.
 pub(in crate::node) fn guard(routes: Routes, port: Port, context: &Arc<NodeContext>) -> Routes {
     let check = middleware::from_fn_with_state((context.clone(), port), authorise);
@@ -63,10 +61,6 @@ async fn authorise(
         .expect("each connection has one")
         .clone();
     let uri = request.uri().clone();
-    if CALLS_OF_OLD_CLIENTS.contains(&uri.path()) {
-        let why = "this client has a release before 0.6.0, which these servers do not support: upgrade it";
-        return Status::from(NodeError::Refused(why.into())).into_http();
-    }
     let rule = rules::of(uri.path());
     let mut object = Object::default();
     if peer.refusal.is_none() && rule.read.is_some() && (rule.is_audited || job_of(&peer).is_some())

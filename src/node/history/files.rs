@@ -429,7 +429,6 @@ fn views(
     }
 }
 
-/// Hosts of 0.6.0 look for these words.
 fn too_many_readers(journal: &JournalRef) -> NodeError {
     let why = refusal(journal, "too many hosts are waiting").to_string();
     NodeError::RefusedFor(pb::RefusalCause::TooManyReaders, why)

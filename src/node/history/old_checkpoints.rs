@@ -2,7 +2,6 @@
 
 use super::{Keeper, ROUND_EVERY};
 use crate::{
-    domain::ClusterVersion,
     node::tasks::all_workers,
     rules::{Command, Expire},
 };
@@ -11,10 +10,7 @@ pub(super) async fn run(keeper: Keeper) {
     while keeper.rest(ROUND_EVERY).await {
         let (is_short, budgets) = (keeper.is_short_of_space(), &keeper.active.budgets);
         let jobs = budgets.that_must_shrink();
-        if !is_short && jobs.is_empty()
-            || !keeper.leads()
-            || keeper.view().read().version() < ClusterVersion::CONSENT
-        {
+        if !is_short && jobs.is_empty() || !keeper.leads() {
             continue;
         }
 

@@ -76,8 +76,7 @@ impl pb::forward_server::Forward for Forward {
             .propose(command)
             .await
             .map_err(failed)?;
-        let version = active.router.group().view().read().version();
-        Ok(Response::new(propose_response(proposed, version)))
+        Ok(Response::new(propose_response(proposed)))
     }
 
     async fn append(

@@ -131,6 +131,26 @@ fn endpoints_answer(
     }
 }
 
+/// Keeps leases from hosts before 0.7.0, which do not promise to halt their program when the lease
+/// runs out. Successors rely on that promise. Returns `None` for any other caller.
+fn answer_to_old_host(change: &ChangeLease) -> Option<Result<pb::ChangeLeaseResponse, NodeError>> {
+    // A runner that only frees a lease asks for no time, and has no program.
+    if change.runner.halts.is_some() || change.runner.lease_ms == 0 {
+        return None;
+    }
+    match change.action {
+        pb::change_lease::Action::Release(_) => None,
+        // IMPORTANT: after an error such a holder keeps its program running. When it hears that the
+        // lease is lost, it kills the program.
+        pb::change_lease::Action::Renew(_) => Some(Ok(pb::ChangeLeaseResponse::default())),
+        _ => Some(Err(NodeError::Refused(
+            "this host runs a release before 0.7.0, which these servers do not support: upgrade \
+             dos-cluster on it"
+                .into(),
+        ))),
+    }
+}
+
 #[tonic::async_trait]
 impl pb::workers_server::Workers for Workers {
     type ScanStream = Parts<pb::ListWorkersResponse>;
@@ -166,10 +186,8 @@ impl pb::workers_server::Workers for Workers {
         let until = deadline(request.metadata(), self.context.config.request_timeout);
         let change = ChangeLease::try_from(request.into_inner()).map_err(NodeError::from)?;
         let (worker, active) = (change.worker.clone(), self.context.active()?);
-        // Who only frees a lease asks for no time, and has no mark.
-        if change.runner.lease_ms > 0 && crate::domain::runner::is_too_old(change.runner.id) {
-            let why = "this host runs a release before 0.4.0, which these servers do not support: upgrade dos-cluster on it";
-            return Err(NodeError::Refused(why.into()).into());
+        if let Some(answer) = answer_to_old_host(&change) {
+            return Ok(Response::new(answer?));
         }
         let mut answer = if change.is_routine() {
             Response::new(active.renewals.change(change, until).await?)
@@ -186,7 +204,6 @@ impl pb::workers_server::Workers for Workers {
             found.and_then(|it| state.volume_of(it)),
         );
         told.rewind = volume.and_then(|(_, it)| Some(it.pending.as_ref()?.rewind.as_ref()?.id));
-        told.allows_xattrs = true; // hosts of 0.6.0 wait for this
         told.switchover = lease.and_then(|it| it.copies.as_ref()?.switchover);
         if let Some(control) = lease.and_then(|it| it.control.as_ref()) {
             (told.stopped, told.restart_epoch) = (control.stopped, control.restart_epoch);

@@ -47,13 +47,13 @@ pub(super) fn start(context: Arc<NodeContext>, active: Arc<ActiveNode>) {
 pub(in crate::node) fn too_old(active: &ActiveNode) -> Option<String> {
     let version = active.router.group().view().read().version();
     (version < ClusterVersion::OLDEST_SERVED).then(|| {
-        "the cluster is new, or has the data of a release before 0.6.0. It serves as soon as all its members run this release; \
+        "the cluster is new, or has the data of a release before 0.7.0. It serves as soon as all its members run this release; \
          upgrade the others and start those that are down, or remove them with `dos-cluster member remove`"
             .into()
     })
 }
 
-/// Refuses to start beside a member of a release before 0.6.0. That member and the others then go on serving.
+/// Refuses to start beside a member of a release before 0.7.0. That member and the others then go on serving.
 pub(in crate::node) async fn refuse_old_members(
     context: &NodeContext,
     group: &Group,

@@ -455,7 +455,6 @@ enum Unfit {
 /// Reports a damaged image as a failed precondition: the leader then waits before it offers the image again, and does not send
 /// it.
 fn damaged_image(why: &str) -> Status {
-    // A leader of 0.6.0 looks for the first words.
     let mut status = Status::failed_precondition(format!("this snapshot is damaged: {why}"));
     status.metadata_mut().insert(DAMAGED, 1.into());
     status

@@ -78,8 +78,6 @@ mod tests {
                 .unwrap()
                 .unwrap()
         };
-        let read_old = Command::AllocateNode.reader_of_old();
-        assert_eq!(read_old(forward(outcome.clone().into_old())), outcome);
         let Outcome::Leases(answers) = forward(outcome) else {
             panic!("it is the answer to leases");
         };

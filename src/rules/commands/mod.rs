@@ -23,7 +23,6 @@ mod join_rollback;
 mod limit_job;
 mod note_deploy;
 mod note_restore;
-mod old_outcomes;
 mod open_journal;
 mod open_worker;
 mod outcome;

@@ -213,15 +213,12 @@ fn start(
     let pipe = files
         .next()
         .ok_or_else(|| io::Error::other("the answer of `dos-cluster run` lacks the pipe that is needed to supervise the command"))?;
-    // A `run` of 0.3.0 sends none.
-    let variables: BTreeMap<String, String> = match files.next() {
-        Some(file) => {
-            serde_json::from_reader::<_, Vec<_>>(io::BufReader::new(fs::File::from(file)))?
-                .into_iter()
-                .collect()
-        }
-        None => BTreeMap::new(),
-    };
+    let variables = files.next().ok_or_else(|| {
+        io::Error::other("the answer of `dos-cluster run` lacks the program's environment")
+    })?;
+    let variables: Vec<(String, String)> =
+        serde_json::from_reader(io::BufReader::new(fs::File::from(variables)))?;
+    let variables = BTreeMap::from_iter(variables);
     let command: Vec<_> = match variables.get(APP_VARIABLE) {
         Some(app) => command.iter().map(|it| with_app(it, app)).collect(),
         None => command.into(),

@@ -23,7 +23,7 @@ async fn an_older_cluster_is_upgraded_only_with_all_servers_stopped() {
     cluster.nodes[first].terminate().await;
     cluster.nodes[first].program = cli::binary().into();
     let refused = cluster.nodes[first].fails_to_start().await;
-    let _ = refused.exits_with(2, &["before 0.6.0", "stop all"]);
+    let _ = refused.exits_with(2, &["before 0.7.0", "stop all"]);
     load.advance(1 << 20).await;
     let (journal, seed) = (load.journal().clone(), load.seed());
     let total = load.stop().await;

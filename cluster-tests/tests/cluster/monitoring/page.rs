@@ -21,7 +21,8 @@ async fn change_lease(cluster: &TestCluster, id: u64, host: &str, action: Action
             worker: "db".to_owned(),
         }),
         runner: Some(pb::Runner {
-            id: 0xD0_5A_77 << 40 | id, // the mark of a host that is not too old
+            id,
+            halts: Some(true),
             host: host.to_owned(),
             lease_ms: 1000,
             caught_up: true,
