@@ -9,6 +9,7 @@ use tempfile::TempDir;
 
 use crate::{
     data::{digest, node, sh},
+    kinds,
     upgrade::is_archived,
 };
 
@@ -102,6 +103,9 @@ async fn make_an_archive() {
     sh(&cluster, RUN).await;
     if cluster.cli(&["help", "job", "rollback"]).await.code == 0 {
         sh(&cluster, JOBS).await;
+    }
+    if cluster.cli(&["help", "job", "stop"]).await.code == 0 {
+        kinds::write(&cluster).await;
     }
     for (worker, bytes) in [("w2", "small"), ("w3", "retired"), ("w4", "another job's")] {
         let job = if worker == "w4" { "other" } else { "shop" };

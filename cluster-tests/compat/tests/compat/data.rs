@@ -401,6 +401,18 @@ async fn what_0e49346_has_stored_opens_whole_and_stays_so() {
     cluster.finish().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn what_ed78fdf_has_stored_opens_whole_and_stays_so() {
+    let (cluster, _) = open_whole("version-18.tar.xz", Duration::ZERO).await;
+    assert_volume_with_undo(&cluster).await;
+    assert_savepoint_in(&cluster, "backup").await;
+    let script = "$BIN backup restore archive --key-file key shop/w1 --to archived >&2; diff -r --no-dereference files archived";
+    sh(&cluster, script).await;
+    assert_jobs(&cluster).await;
+    crate::kinds::assert_readable(&cluster).await;
+    cluster.finish().await;
+}
+
 /// Checks that a backup or an archive has the savepoint of the job `count`.
 async fn assert_savepoint_in(cluster: &TestCluster, source: &str) {
     let script = format!(
@@ -447,6 +459,11 @@ async fn the_jobs_in_a_continuous_archive_of_4bb2010_are_restored() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_jobs_in_a_continuous_archive_of_0e49346_are_restored() {
     restore_jobs("version-17.tar.xz").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_jobs_in_a_continuous_archive_of_ed78fdf_are_restored() {
+    restore_jobs("version-18.tar.xz").await;
 }
 
 async fn restore_jobs(name: &str) {

@@ -11,6 +11,8 @@ mod commands;
 mod crashed;
 mod data;
 mod interfaces;
+mod kinds;
+mod old_hosts;
 mod settings;
 mod stopped;
 mod upgrade;
