@@ -171,8 +171,8 @@ async fn assert_answers(cluster: &TestCluster, endpoints: &str, archive: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_commands_for_jobs_run_and_backups_answer_as_in_the_last_release() {
-    let cluster = data::open("version-17.tar.xz", Some(Duration::ZERO)).await;
-    assert_answers(&cluster, &cluster.endpoints(), "version-17").await;
+    let cluster = data::open("version-18.tar.xz", Some(Duration::ZERO)).await;
+    assert_answers(&cluster, &cluster.endpoints(), "version-18").await;
     cluster.finish().await;
 }
 

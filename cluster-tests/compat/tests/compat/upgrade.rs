@@ -109,6 +109,53 @@ async fn a_cluster_is_upgraded_node_by_node_under_load_and_goes_back_only_within
     cluster.finish().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the program of the release, which `make upgrade-test` builds"]
+async fn jobs_and_mirrors_of_both_programs_go_on_at_each_step_of_an_upgrade() {
+    if !mounts::are_allowed() {
+        return;
+    }
+    let options = ClusterOptions {
+        program: Some(released()),
+        ..ClusterOptions::new(3)
+    };
+    let mut cluster = TestCluster::start_with(options).await;
+    // Each round confirms a checkpoint of both workers, and loses the bytes after it in a rollback.
+    let round = |number: usize| {
+        format!(
+            r#"commit() {{
+                epoch=$($1 worker open count/$2)
+                echo {number} | $1 journal append count/$2/state --epoch $epoch
+                $1 checkpoint commit count/$2 {number}:$(({number} + 1)) --epoch $epoch
+                echo lost | $1 journal append count/$2/state --epoch $epoch
+            }}
+            for program in $OLD $NEW; do
+                echo {number} >> logs/a.log; $program mirror logs --job logs --worker web --journal '*.log' --once
+            done
+            commit $OLD old; commit $NEW new
+            {program} job rollback count; rm -rf all; {program} restore --job count --all --to all"#,
+            program = ["$OLD", "$NEW"][number % 2],
+        )
+    };
+    let begin = "mkdir logs; $OLD worker open count/old; $OLD worker open count/new";
+    sh(&cluster, begin).await;
+    for place in 0..3 {
+        sh(&cluster, &round(place)).await;
+        replace(&mut cluster, place, &cli::binary().to_owned()).await;
+    }
+    eventually(RAISED, SETTLE_WITHIN, async || {
+        check(is_raised(&cluster), String::new)
+    })
+    .await;
+    for number in [3, 4] {
+        sh(&cluster, &round(number)).await;
+    }
+
+    let read = "cat all/old/state all/new/state; $OLD journal read logs/web/a.log | uniq";
+    assert_eq!(sh(&cluster, read).await, "0\n1\n2\n3\n4\n".repeat(3));
+    cluster.finish().await;
+}
+
 /// Overwrites a file until the worker's history was folded once more; with checkpoints from `number` on, if there are any yet.
 async fn overwrite_until_folded(client: &Client, directory: &Path, mut number: Option<u64>) {
     const PAGE: [u8; 16 << 10] = [7; 16 << 10];
@@ -287,16 +334,18 @@ async fn each_program_reads_the_extended_attributes_of_the_other() {
         $OLD run $DB --dir c -- getfattr --only-values -n user.new c/f";
     assert_eq!(sh(&cluster, read).await, "teapot");
 
-    phase("the release does not freeze its program, so a successor needs consent");
+    phase("each program succeeds a lost primary of the other, without consent");
     eventually(RAISED, SETTLE_WITHIN, async || {
         check(is_raised(&cluster), String::new)
     })
     .await;
-    let succeed = "$OLD run $DB --dir c --lease 2s -- sh -c 'touch up; exec sleep 100' >&2 &
-        until [ -e up ]; do sleep 0.05; done; kill -9 $!
-        $NEW run $DB --dir b -- echo started 2>&1 | grep -o 'may still run'
-        $NEW run $DB --dir b --take-over -- echo started";
-    assert_eq!(sh(&cluster, succeed).await, "may still run\nstarted\n");
+    let succeed = "succeed() {
+            $1 run $DB --dir c --lease 2s -- sh -c 'touch up; exec sleep 100' >&2 &
+            until [ -e up ]; do sleep 0.05; done; kill -9 $!; rm up
+            $2 run $DB --dir b -- echo started
+        }
+        succeed $OLD $NEW; succeed $NEW $OLD";
+    assert_eq!(sh(&cluster, succeed).await, "started\nstarted\n");
     cluster.finish().await;
 }
 
