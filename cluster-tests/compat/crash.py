@@ -224,7 +224,10 @@ def record(it: Release) -> dict[str, object]:
 
     asked = {line: it.run(f"{line} -o json") for line in questions}
     short = [row["journal"] for row in journals if row["tail"] < PADDED_BYTES]
-    read = {name: it.run(f"journal read {name}").stdout for name in short}
+    # From 0.7.0 on, a read ends at the confirmed bytes unless it asks for more.
+    has_flag = b"--unconfirmed" in it.run("journal read --help").stdout
+    flag = "--unconfirmed" if has_flag else ""
+    read = {name: it.run(f"journal read {name} {flag}").stdout for name in short}
     return {
         "answers": {
             line: json.loads(done.stdout)

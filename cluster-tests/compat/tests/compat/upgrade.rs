@@ -340,11 +340,11 @@ async fn each_program_reads_the_extended_attributes_of_the_other() {
     })
     .await;
     let succeed = "succeed() {
-            $1 run $DB --dir c --lease 2s -- sh -c 'touch up; exec sleep 100' >&2 &
-            until [ -e up ]; do sleep 0.05; done; kill -9 $!; rm up
+            $1 run $DB --dir $3 -- sh -c 'touch up; exec sleep 100' >&2 &
+            until [ -e up ]; do kill -0 $!; sleep 0.05; done; kill -9 $!; rm up
             $2 run $DB --dir b -- echo started
         }
-        succeed $OLD $NEW; succeed $NEW $OLD";
+        succeed $OLD $NEW c; succeed $NEW $OLD d";
     assert_eq!(sh(&cluster, succeed).await, "started\nstarted\n");
     cluster.finish().await;
 }
