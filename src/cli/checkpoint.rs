@@ -17,6 +17,7 @@ use crate::{
     },
     domain::{CheckpointId, Epoch, JobName, JournalName, Offset, WorkerRef},
     env::fs,
+    health::words::listed,
     pb,
 };
 
@@ -394,8 +395,13 @@ async fn line(context: &Context, job: &JobName, floor: FloorArguments) -> Result
             Some(id) => format!("{id} (the job is removed; `job rollback` brings it back)"),
             None => or_dash(line.line.as_ref()),
         };
-        let header = fields(&[("job", line.job.clone()), ("line", shown)]);
-        format!("{header}\n{}", Newest::table(&line.workers))
+        let mut header = vec![("job", line.job.clone()), ("line", shown)];
+        let late = answer
+            .workers
+            .iter()
+            .filter(|it| it.behind_since_unix_ms.is_some());
+        header.extend(listed(late.map(|it| &it.worker)).map(|it| ("waits for", it)));
+        format!("{}\n{}", fields(&header), Newest::table(&line.workers))
     })?;
     context
         .output

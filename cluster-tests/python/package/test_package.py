@@ -194,7 +194,13 @@ class Package(unittest.TestCase):
         a.write("state", b"kept")
         log.append(b"kept")
         first = a.checkpoint()
-        self.assertRaises(dos.Timeout, self.job.wait, first, timeout=0.1)
+
+        def names_the_peer() -> bool:
+            with self.assertRaises(dos.Timeout) as raised:
+                self.job.wait(first, timeout=0.1)
+            return str(raised.exception).endswith("these workers lack it: b")
+
+        wait_until("the timeout names the late worker", names_the_peer)
         self.job.wait(b.checkpoint())
         a.write("state", b"discarded")
         log.append(b", discarded")

@@ -93,7 +93,7 @@ impl<T: Send + 'static> Call<T> {
                         "the timeout has passed, and the call may still take effect",
                     ),
                     false => Timeout::new_err(
-                        "the timeout has passed; if a worker is late, `dos-cluster job show` names it",
+                        "the timeout has passed; if a worker is late, `dos-cluster checkpoint line JOB` names it",
                     ),
                 });
             }

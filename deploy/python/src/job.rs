@@ -1,6 +1,6 @@
 //! A job, and the ids of its checkpoints.
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use dos_cluster::{
     client::{self, Consumer, CopyPoint, Floor, ResumeOptions, RollbackOptions},
@@ -12,9 +12,14 @@ use pyo3::prelude::*;
 use crate::{
     arguments::{self, Seconds},
     call::{Call, Nothing, change, nothing, query},
+    ending,
+    errors::Timeout,
     runtime::Handle,
     worker::Worker,
 };
+
+/// How long a wait that has timed out may take to find the late workers.
+const NAME_WITHIN: Duration = Duration::from_millis(500);
 
 type AddressesByWorker = BTreeMap<String, BTreeMap<String, String>>;
 
@@ -78,6 +83,7 @@ impl Job {
         scan: bool,
     ) -> PyResult<Call<Worker>> {
         let (job, consumer) = (self.job.get()?, self.consumer.get()?);
+        Python::attach(ending::watch_threads)?;
         let mut options = ResumeOptions::default();
         (options.exclude, options.scan) = (exclude.unwrap_or_default(), scan);
         Ok(change(async move {
@@ -91,6 +97,28 @@ impl Job {
     fn waiting(&self, id: CheckpointId) -> PyResult<Call<Nothing>> {
         let job = self.job.get()?;
         Ok(query(async move { job.wait(id).await.map(nothing) }))
+    }
+
+    /// Asks who has let a wait for checkpoint `id` time out.
+    fn blaming(&self, id: CheckpointId) -> PyResult<Call<String>> {
+        let job = self.job.get()?;
+        Ok(query(async move {
+            let asked = job.client().await_line(job.name(), id, Duration::ZERO);
+            let why = match tokio::time::timeout(NAME_WITHIN, asked).await {
+                Ok(Ok(answer)) if !answer.late.is_empty() => {
+                    let names = Vec::from_iter(answer.late.iter().map(|it| it.worker.as_str()));
+                    format!("these workers lack it: {}", names.join(", "))
+                }
+                _ => format!(
+                    "if a worker is late, `dos-cluster checkpoint line {}` names it",
+                    job.name()
+                ),
+            };
+            Ok(format!(
+                "checkpoint {id} of job {} was not confirmed within the timeout; {why}",
+                job.name()
+            ))
+        }))
     }
 
     fn copying(
@@ -211,7 +239,8 @@ impl Job {
 
     /// Waits until every worker has made a checkpoint. Its results may be published then.
     ///
-    /// Raises `RolledBack` if a rollback has discarded the checkpoint.
+    /// Raises `RolledBack` if a rollback has discarded the checkpoint. A `Timeout` names the late
+    /// workers, which may take another half second.
     #[pyo3(signature = (checkpoint, *, timeout=None))]
     fn wait(
         &self,
@@ -219,7 +248,12 @@ impl Job {
         #[pyo3(from_py_with = arguments::checkpoint)] checkpoint: CheckpointId,
         timeout: Option<Seconds>,
     ) -> PyResult<Nothing> {
-        self.waiting(checkpoint)?.wait(py, timeout)
+        match self.waiting(checkpoint)?.wait(py, timeout) {
+            Err(error) if error.is_instance_of::<Timeout>(py) => {
+                Err(Timeout::new_err(self.blaming(checkpoint)?.wait(py, None)?))
+            }
+            waited => waited,
+        }
     }
 
     /// `wait` for asyncio.

@@ -30,12 +30,6 @@ mod _native {
     fn init(module: &pyo3::Bound<'_, pyo3::types::PyModule>) -> pyo3::PyResult<()> {
         use pyo3::prelude::*;
         // A process may lose access to Python's library before the first message, as by `setuid`.
-        module.py().import("logging")?;
-        let end = wrap_pyfunction!(crate::ending::end_open_workers, module)?;
-        module
-            .py()
-            .import("atexit")?
-            .call_method1("register", (end,))
-            .map(drop)
+        module.py().import("logging").map(drop)
     }
 }

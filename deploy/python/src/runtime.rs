@@ -36,11 +36,6 @@ pub(crate) fn runtime() -> PyResult<&'static Runtime> {
         .map_err(|why| Error::new_err(format!("cannot start the client's thread: {why}")))
 }
 
-/// Whether this very process has started the client's thread.
-pub(crate) fn is_started() -> bool {
-    RUNTIME.get().is_some_and(|it| it.0 == std::process::id())
-}
-
 /// The client's half of a Python object. Calls that are under way keep it alive after a close.
 pub(crate) struct Handle<T> {
     kind: &'static str,

@@ -291,8 +291,8 @@ impl Worker {
 
     /// Unlocks the directory. The next resume discards all changes after the recovery line.
     ///
-    /// Unless an exception is being handled, this tells the cluster that the worker has ended on
-    /// purpose, and waits up to two seconds for that.
+    /// Unless an exception is being handled or has ended a thread, this tells the cluster that the
+    /// worker has ended on purpose, and waits up to two seconds for that.
     fn close(&self, py: Python<'_>) -> PyResult<()> {
         self.__exit__(&py.import("sys")?.call_method0("exc_info")?.cast_into()?);
         Ok(())
