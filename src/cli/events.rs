@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
+use serde::Serialize;
 
 use crate::{
     client::{Client, ClientError, ErrorKind},
@@ -11,11 +12,11 @@ use crate::{
         arguments::FloorArguments,
         moment, or_dash,
         output::{output_closed, plain},
-        stop_signal,
+        stop_signal, table,
     },
     domain::{JobName, WorkerRef},
     env::time,
-    health::events::EventRow,
+    health::events::{EventRow, completeness},
     pb,
     volume::history::When,
 };
@@ -32,7 +33,10 @@ Examples:
 
 The oldest event comes first. OUTAGE is how long the program did not serve, the writes waited, or
 the cluster had no leader. With --follow, an event is printed again when its outage ends, and
--o json prints one object on each line.")]
+-o json prints one object on each line.
+
+An event that repeats within an hour is listed once, at its last time, with a count and its first
+time. The first line says from when no event is missing.")]
 pub(super) struct Events {
     /// Only the events of this job, or of this worker and its job as a whole
     #[arg(value_name = "JOB[/WORKER]", value_parser = subject)]
@@ -62,8 +66,37 @@ const COLUMNS: &[Column<EventRow>] = &[
     ("concerns", |it| it.subject().into()),
     ("event", |it| it.kind.clone()),
     ("outage", |it| or_dash(it.outage())),
-    ("what has happened", |it| it.message.clone()),
+    ("what has happened", EventRow::story),
 ];
+
+#[derive(Serialize)]
+struct Listed {
+    applied_index: u64,
+    stale: bool,
+    /// No event from this time on is missing; `null` if the server does not say.
+    complete_since_unix_ms: Option<u64>,
+    events: Vec<EventRow>,
+}
+
+fn show(context: &Context, listed: &pb::ListEventsResponse) -> Result<(), Failure> {
+    let rows = listed.events.iter();
+    let listed = Listed {
+        applied_index: listed.applied_index,
+        stale: listed.stale,
+        complete_since_unix_ms: listed.complete_since_unix_ms,
+        events: rows
+            .map(|it| EventRow::of(it, listed.now_unix_ms))
+            .collect(),
+    };
+    context.output.show(&listed, |it| {
+        let header = it.complete_since_unix_ms.map(|it| completeness(it) + "\n");
+        header.unwrap_or_default() + &table(&it.events, COLUMNS)
+    })?;
+    context
+        .output
+        .say_if_stale(listed.stale, listed.applied_index);
+    Ok(())
+}
 
 impl Events {
     pub(super) async fn run(self, context: &Context) -> Result<Exit, Failure> {
@@ -98,13 +131,10 @@ impl Events {
         listed.events.sort_by_key(|it| it.unix_ms);
 
         if !self.follow {
-            let rows = listed
-                .events
-                .iter()
-                .map(|it| EventRow::of(it, listed.now_unix_ms));
-            let output = &context.output;
-            output.list("events", rows, COLUMNS, listed.stale, listed.applied_index)?;
-            return Ok(Exit::Done);
+            return show(context, &listed).map(|()| Exit::Done);
+        }
+        if let Some(since) = listed.complete_since_unix_ms {
+            context.output.talk(&completeness(since));
         }
         tokio::select! {
             failed = follow(context, &client, request, listed) => failed,

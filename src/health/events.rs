@@ -11,7 +11,10 @@ use crate::{
 #[derive(Debug, Serialize)]
 pub(crate) struct EventRow {
     pub(crate) id: u64,
+    /// If it has happened several times, this and all fields but the next two are about the last time.
     pub(crate) at_unix_ms: u64,
+    count: u64,
+    first_at_unix_ms: u64,
     /// `null` for the cluster's own events.
     job: Option<String>,
     /// As `JOB/WORKER`; `null` unless it concerns one worker.
@@ -21,10 +24,12 @@ pub(crate) struct EventRow {
     /// The host or the member before the event, and the one afterwards.
     from: Option<String>,
     to: Option<String>,
-    pub(crate) message: String,
+    message: String,
     /// How long the outage has lasted; `null` if there was none, or if a later event has it.
     outage_ms: Option<u64>,
     pub(crate) is_ongoing: bool,
+    /// The sum of the outages of the earlier times.
+    earlier_outages_ms: u64,
 }
 
 impl EventRow {
@@ -37,9 +42,13 @@ impl EventRow {
             let to = it.to_unix_ms.unwrap_or(now_unix_ms);
             to.saturating_sub(it.from_unix_ms)
         };
+        let repeats = event.repeats.unwrap_or_default();
         Self {
             id: event.id,
             at_unix_ms: event.unix_ms,
+            count: repeats.count + 1,
+            first_at_unix_ms: event.first_unix_ms(),
+            earlier_outages_ms: repeats.outages_ms,
             job: text(&event.job),
             worker: text(&event.worker).map(|it| format!("{}/{it}", event.job)),
             kind: name(event.kind().as_str_name(), "EVENT_KIND_"),
@@ -59,16 +68,39 @@ impl EventRow {
     }
 
     pub(crate) fn outage(&self) -> Option<String> {
-        let length = match self.outage_ms? {
-            ms @ 0..10_000 => format!("{}.{} s", ms / 1000, ms / 100 % 10),
-            ms => span(ms / 1000),
-        };
+        let length = length(self.outage_ms?);
         Some(if self.is_ongoing {
             length + " so far"
         } else {
             length
         })
     }
+
+    /// The message, and how often that has happened.
+    pub(crate) fn story(&self) -> String {
+        let Self { message, count, .. } = self;
+        let first = moment(self.first_at_unix_ms);
+        match (count, self.earlier_outages_ms) {
+            (1, _) => message.clone(),
+            (_, 0) => format!("{message} ({count} times since {first})"),
+            (_, ms) => format!(
+                "{message} ({count} times since {first}; earlier outages: {})",
+                length(ms)
+            ),
+        }
+    }
+}
+
+fn length(ms: u64) -> String {
+    match ms {
+        0..10_000 => format!("{}.{} s", ms / 1000, ms / 100 % 10),
+        _ => span(ms / 1000),
+    }
+}
+
+/// Says from when no event is missing.
+pub(crate) fn completeness(since_unix_ms: u64) -> String {
+    format!("The list is complete since {}.", moment(since_unix_ms))
 }
 
 fn message(event: &Event) -> String {

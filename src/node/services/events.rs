@@ -37,6 +37,7 @@ pub(super) async fn list(
         applied_index: served.applied_index,
         stale: served.stale,
         now_unix_ms,
+        complete_since_unix_ms: state.events_complete_since(job).or(Some(now_unix_ms)),
     })
 }
 

@@ -5,20 +5,15 @@
 
 mod jobs;
 mod programs;
+mod room;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BTreeSet},
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{State, StoreChange, commands::bounded, state::ClusterRecord};
 use crate::{
-    domain::{
-        ClusterVersion, WorkerRef,
-        limits::{EVENTS_MAX, EVENTS_PER_JOB_MAX},
-    },
+    domain::{ClusterVersion, WorkerRef},
     pb::{Event, EventCause, EventKind, Outage},
 };
 
@@ -40,24 +35,13 @@ impl EventIndex {
         self.revision = self.revision.max(event.revision);
     }
 
-    /// Forgets an event if `job` or the cluster has too many. The job with the most loses its oldest, so a noisy one harms no other.
-    fn make_room(&mut self, job: &str) -> Option<u64> {
-        let job = match self.of_job.get(job) {
-            Some(ids) if ids.len() > EVENTS_PER_JOB_MAX => job.to_owned(),
-            _ if self.count > EVENTS_MAX => {
-                let all = self.of_job.iter();
-                let most = all.max_by_key(|(_, ids)| (ids.len(), Reverse(ids.first())));
-                most?.0.clone()
+    fn exclude(&mut self, event: &Event) {
+        if let Some(ids) = self.of_job.get_mut(&event.job) {
+            self.count -= usize::from(ids.remove(&event.id));
+            if ids.is_empty() {
+                self.of_job.remove(&event.job);
             }
-            _ => return None,
-        };
-        let ids = self.of_job.get_mut(&job)?;
-        let oldest = ids.pop_first();
-        if ids.is_empty() {
-            self.of_job.remove(&job);
         }
-        self.count -= 1;
-        oldest
     }
 }
 
@@ -106,6 +90,11 @@ impl Event {
         self
     }
 
+    /// When it, or the first event that it repeats, has happened.
+    pub(crate) fn first_unix_ms(&self) -> u64 {
+        self.repeats.map_or(self.unix_ms, |it| it.first_unix_ms)
+    }
+
     /// Whether it has an outage that goes on.
     pub(crate) fn is_ongoing(&self) -> bool {
         self.outage.is_some_and(|it| it.to_unix_ms.is_none())
@@ -149,20 +138,29 @@ impl State {
             return;
         }
         let job = event.job.clone();
-        let event = Event {
+        let mut event = Event {
             id: self.events.last_id + 1,
             detail: bounded(&event.detail),
             ..event
         };
+        self.absorb_repeated(&mut event, changes);
         self.put_event(event, changes);
-        if let Some(oldest) = self.events.make_room(&job) {
-            self.remove_cluster_record(ClusterRecord::event(oldest));
-            changes.push(StoreChange::Job(ClusterRecord::event(oldest)));
-        }
+        self.make_room(&job, changes);
+    }
+
+    fn remove_event(&mut self, event: &Event, changes: &mut Vec<StoreChange>) {
+        self.events.exclude(event);
+        self.remove_cluster_record(ClusterRecord::event(event.id));
+        changes.push(StoreChange::Job(ClusterRecord::event(event.id)));
     }
 
     fn put_event(&mut self, mut event: Event, changes: &mut Vec<StoreChange>) {
         event.revision = self.events.revision + 1;
+        self.store_event(event, changes);
+    }
+
+    /// Keeps its revision, so that nobody who follows the events gets it again.
+    fn store_event(&mut self, event: Event, changes: &mut Vec<StoreChange>) {
         let id = ClusterRecord::event(event.id);
         self.put_cluster_record(id, ClusterRecord::Event(event));
         changes.push(StoreChange::Job(id));

@@ -2,7 +2,10 @@
 
 use super::html::{Html, all, badge, html, or_dash, table};
 use crate::{
-    health::{events::EventRow, words::span},
+    health::{
+        events::{EventRow, completeness},
+        words::span,
+    },
     node::context::NodeContext,
 };
 
@@ -13,8 +16,10 @@ const ROWS_OF_ONE_MAX: usize = 5;
 /// `find` is a part of `/job/worker`.
 pub(super) fn newest(context: &NodeContext, find: &str) -> Html {
     let (now, mut rows) = (context.now(), Vec::<EventRow>::new());
+    let mut complete_since = None;
     if let Ok(active) = context.active() {
         let state = active.router.group().view().read();
+        complete_since = state.events_complete_since(None);
         let events = state.events().rev();
         for event in events.filter(|it| format!("/{}/{}", it.job, it.worker).contains(find)) {
             let row = EventRow::of(event, now);
@@ -36,13 +41,14 @@ pub(super) fn newest(context: &NodeContext, find: &str) -> Html {
             html!("{} ago", span(now.saturating_sub(it.at_unix_ms) / 1000)),
             badge(tone, &it.kind),
             or_dash(it.outage()),
-            html!("<bdi>{}</bdi>", it.message),
+            html!("<bdi>{}</bdi>", it.story()),
         ]
     });
     let section = (!rows.is_empty()).then(|| {
         html!(
-            "<section><h2>Newest events</h2>{}<p><small><code>dos-cluster events</code> lists all.</small></p></section>",
-            table(["Concerns", "When", "Event", "Outage", "What has happened"], cells)
+            "<section><h2>Newest events</h2>{}<p><small><code>dos-cluster events</code> lists all. {}</small></p></section>",
+            table(["Concerns", "When", "Event", "Outage", "What has happened"], cells),
+            complete_since.map(completeness).unwrap_or_default()
         )
     });
     html!(r#"<div id="events">{}</div>"#, all(section))
