@@ -227,6 +227,19 @@ tests:
               runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#all-workers-of-a-job-are-gone
   - interval: 1m
     input_series:
+      - { series: 'dos_job_rollback_loop{job="dos-cluster", instance="n1", job_name="shop"}', values: 0x60 1x20 0x20 }
+    alert_rule_test:
+      - { alertname: DosRollbackLoop, eval_time: 60m, exp_alerts: [] }
+      - alertname: DosRollbackLoop
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: { job: dos-cluster, severity: warning, job_name: shop }
+            exp_annotations:
+              summary: "shop is rolled back again and again, and confirms no checkpoint"
+              runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-job-is-rolled-back-again-and-again
+      - { alertname: DosRollbackLoop, eval_time: 85m, exp_alerts: [] }
+  - interval: 1m
+    input_series:
       - { series: 'dos_job_lost_standbys{job="dos-cluster", instance="n1", job_name="shop"}', values: 0x60 1x120 }
     alert_rule_test:
       - { alertname: DosStandbyLost, eval_time: 65m, exp_alerts: [] }

@@ -162,6 +162,13 @@ groups:
         annotations:
           summary: "All workers of {{ $labels.job_name }} are gone"
           runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#all-workers-of-a-job-are-gone
+      - alert: DosRollbackLoop
+        expr: min by (job, job_name) (dos_job_rollback_loop) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job_name }} is rolled back again and again, and confirms no checkpoint"
+          runbook_url: file:///usr/share/doc/dos-cluster/monitoring.md#a-job-is-rolled-back-again-and-again
       - alert: DosStandbyLost
         expr: min by (job, job_name) (dos_job_lost_standbys) > 0
         for: 5m

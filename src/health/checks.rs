@@ -35,6 +35,7 @@ const CHECKS: &[(&str, Severity, &str, Check)] = &[
     ("restore_failed", Warning, "A worker cannot be restored", restore_failed),
     ("holder_silent", Warning, "A program under run is gone", holder_silent),
     ("workers_down", Warning, "All workers of a job are gone", workers_down),
+    ("rollback_loop", Warning, "A job is rolled back again and again", rollback_loop),
     ("program_failing", Warning, "A program under run keeps failing", program_failing),
     ("files_unused", Warning, "A program under run uses none of its files", files_unused),
     ("rollback_unfinished", Warning, "A rollback has not finished", rollback_unfinished),
@@ -517,6 +518,34 @@ fn workers_down(report: &Report, found: &mut Finding) {
     }
 }
 
+fn rollback_loop(report: &Report, found: &mut Finding) {
+    found.advise(
+        "read the output of the worker that restarts: it may fail at the same input each time",
+    );
+    for it in report.rollback_loops.iter().filter(|_| report.healthy) {
+        let cause = match it.worker.as_str() {
+            "" => String::new(),
+            worker => format!("; worker {worker} has restarted most often"),
+        };
+        found.fact(format!(
+            "job {} has confirmed no checkpoint for {}, and was rolled back {} times, last {} ago{cause}",
+            it.job,
+            span(it.first_ago_ms / 1000),
+            it.rollbacks,
+            span(it.last_ago_ms / 1000)
+        ));
+        let job = argument(&it.job);
+        found.command(
+            "see who has rolled it back",
+            format!("dos-cluster events {job}"),
+        );
+        found.command(
+            "hold it still until that is mended",
+            format!("dos-cluster job stop {job}"),
+        );
+    }
+}
+
 fn program_failing(report: &Report, found: &mut Finding) {
     for stat in &report.failing_programs {
         let (_, all) = concerned(stat);
@@ -637,11 +666,11 @@ fn worker_late(report: &Report, found: &mut Finding) {
             span(late.for_ms / 1000),
             workers(&late.worker, late.workers)
         ));
+        found.command(
+            "see how far each worker is, and restart those that hang",
+            format!("dos-cluster checkpoint line {}", argument(&late.job)),
+        );
     }
-    found.command(
-        "see how far each worker is, and restart those that hang",
-        format!("dos-cluster checkpoint line {}", argument(&first.job)),
-    );
     move_or_remove(found, first, "restore", "--to DIR");
 }
 

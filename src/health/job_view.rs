@@ -102,6 +102,11 @@ pub(crate) fn for_job(all: pb::StatusResponse, job: &JobName) -> pb::StatusRespo
         tight_programs: problems(all.tight_programs),
         differing_limits: problems(all.differing_limits),
         down_jobs: overdue(all.down_jobs),
+        rollback_loops: all
+            .rollback_loops
+            .into_iter()
+            .filter(|it| it.job == job.as_str())
+            .collect(),
         disk_parts: None,
         recent_appends: Vec::new(),
         rehearsals: all.rehearsals.map(|all| rehearsals_of(all, job)),
@@ -155,6 +160,10 @@ mod tests {
                 ..Default::default()
             }],
             silent_holders: vec![pb::OverdueStat {
+                job: job.to_owned(),
+                ..Default::default()
+            }],
+            rollback_loops: vec![pb::RollbackLoopStat {
                 job: job.to_owned(),
                 ..Default::default()
             }],

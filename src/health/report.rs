@@ -85,6 +85,8 @@ pub(crate) struct Report {
     pub(crate) differing_limits: Vec<pb::WorkerProblemStat>,
     #[serde(skip)]
     pub(crate) down_jobs: Vec<pb::OverdueStat>,
+    #[serde(skip)]
+    pub(crate) rollback_loops: Vec<pb::RollbackLoopStat>,
     /// The time by the cluster's clock.
     #[serde(skip)]
     pub(crate) now_unix_ms: u64,
@@ -251,6 +253,7 @@ impl Report {
             tight_programs: told.tight_programs,
             differing_limits: told.differing_limits,
             down_jobs: told.down_jobs,
+            rollback_loops: told.rollback_loops,
             now_unix_ms: clocks.find(|now| *now > 0).unwrap_or(0),
         };
         let following = witness.as_ref().map_or(0, |it| it.following(asked));

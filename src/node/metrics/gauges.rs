@@ -391,6 +391,10 @@ fn job_outages(jobs: &[JobSummary], scrape: &mut Scrape) {
         "job_workers_down",
         "1 if no worker of a library's job has run for worker_late_after, although it is neither stopped nor finished",
     );
+    let looping = scrape.labelled(
+        "job_rollback_loop",
+        "1 if a job is rolled back again and again, and has confirmed no checkpoint for worker_late_after",
+    );
     let blocked = scrape.labelled(
         "job_blocked_programs",
         "Workers of `run` whose gate holds all responses back, because the cluster has no room for their writes",
@@ -406,6 +410,9 @@ fn job_outages(jobs: &[JobSummary], scrape: &mut Scrape) {
     for (label, job) in with_labels(jobs) {
         down.get_or_create(&label)
             .inc_by(job.down_ms.is_some().into());
+        looping
+            .get_or_create(&label)
+            .inc_by(job.rollback_loop.is_some().into());
         for (family, first) in [
             (&blocked, &job.blocked),
             (&tight, &job.tight),

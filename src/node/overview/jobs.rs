@@ -168,6 +168,8 @@ pub(in crate::node) struct JobSummary {
     pub(in crate::node) differing_limits: Option<pb::WorkerProblemStat>,
     /// For how many milliseconds all its workers have been gone, if that is too long.
     pub(in crate::node) down_ms: Option<u64>,
+    /// Its rollbacks, if it has confirmed nothing for too long.
+    pub(in crate::node) rollback_loop: Option<pb::RollbackLoopStat>,
     pub(in crate::node) has_checkpoints: bool,
     /// The largest workers with bookmarks, and their bytes.
     pub(super) bookmarks: Vec<(u64, pb::WorkerProblemStat)>,
@@ -176,10 +178,14 @@ pub(in crate::node) struct JobSummary {
 }
 
 impl JobSummary {
-    fn new(state: &State, name: JobName, now: u64) -> Self {
+    fn new(context: &NodeContext, state: &State, name: JobName, now: u64) -> Self {
         let down = state.ongoing((name.as_str(), ""), |it| it == pb::EventKind::WorkersDown);
         let down = down.filter(|_| state.has_lost_all_workers(&name));
+        let limit = context.config.worker_late_after;
+        let has_lasted = |ms| limit.is_some_and(|limit| u128::from(ms) >= limit.as_millis());
         Self {
+            rollback_loop: (state.rollback_loop(&name, now))
+                .filter(|it| has_lasted(it.first_ago_ms)),
             down_ms: down.map(|it| now.saturating_sub(it.unix_ms)),
             has_checkpoints: state.has_checkpoints(&name),
             blocked: None,
@@ -290,7 +296,8 @@ pub(in crate::node) async fn jobs(
     all_workers::for_each(active.router.group().view(), |state, worker| {
         let summary = WorkerSummary::of(context, state, worker, now);
         let job = jobs.pop_if(|job| job.name == worker.name.job);
-        let mut job = job.unwrap_or_else(|| JobSummary::new(state, worker.name.job.clone(), now));
+        let mut job =
+            job.unwrap_or_else(|| JobSummary::new(context, state, worker.name.job.clone(), now));
         job.add(worker, &summary);
         job.space.add(state, worker);
         for (name, bytes) in state.held_by_savepoints(worker) {
@@ -340,6 +347,14 @@ pub(super) fn down(jobs: &[JobSummary]) -> Vec<pb::OverdueStat> {
         })
     });
     longest(found.collect())
+}
+
+/// The jobs that are rolled back again and again, those that have been so longest first.
+pub(super) fn rollback_loops(jobs: &[JobSummary]) -> Vec<pb::RollbackLoopStat> {
+    let mut found = Vec::from_iter(jobs.iter().filter_map(|it| it.rollback_loop.clone()));
+    found.sort_by_key(|it| Reverse(it.first_ago_ms));
+    found.truncate(JOBS_NAMED_MAX);
+    found
 }
 
 fn longest(mut found: Vec<pb::OverdueStat>) -> Vec<pb::OverdueStat> {

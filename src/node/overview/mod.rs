@@ -94,6 +94,7 @@ pub(super) fn detailed_status(context: &NodeContext, jobs: &[JobSummary]) -> pb:
     status.tight_programs = named(|job| job.tight.clone());
     status.differing_limits = named(|job| job.differing_limits.clone());
     status.down_jobs = jobs::down(jobs);
+    status.rollback_loops = jobs::rollback_loops(jobs);
     status.disk_parts = Some(context.disk.parts(jobs.iter().map(|job| job.bytes).sum()));
     context.metrics.appends().describe(&mut status);
     status

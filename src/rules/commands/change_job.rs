@@ -64,6 +64,7 @@ impl State {
             Some(Plan::Retire) => {
                 self.list_removal(job, None, by, changes);
                 self.retire_job(job, by, changes);
+                self.forget_retries(job, changes);
             }
             Some(Plan::RollBack(plan, target)) => {
                 self.list_rollback(job, (&plan, &target), by, changes);
@@ -82,7 +83,12 @@ impl State {
             Some(Plan::Independent(is)) => {
                 self.change_recovery(job, changes, |it| it.is_independent = is);
             }
-            Some(Plan::Stopped(is)) => self.set_stopped(job, is, by, changes)?,
+            Some(Plan::Stopped(is)) => {
+                self.set_stopped(job, is, by, changes)?;
+                if is {
+                    self.forget_retries(job, changes);
+                }
+            }
             Some(Plan::ResumesItself(does)) => {
                 self.change_recovery(job, changes, |it| it.resumes_itself = does);
             }

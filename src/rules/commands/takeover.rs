@@ -75,6 +75,10 @@ impl State {
             self.roll_back(id, point, changes);
             if !is_rolled_back {
                 self.note_lone_rollback(id, (point.id, newest), log_index, changes);
+                if self.line_waits_for(&self.workers[&id]) {
+                    let WorkerRef { job, worker } = &takeover.worker;
+                    self.note_retry(job, Some(worker.as_str()), takeover.at_unix_ms, changes);
+                }
             }
         } else {
             self.cut_to_restart(id, changes);

@@ -154,13 +154,16 @@ impl State {
         });
     }
 
-    /// Notes a rollback that the application has made by itself: its line enters a new epoch.
+    /// Follows a move of the line. If that enters a new epoch, the application has made a rollback by itself.
     pub(super) fn note_line_moved(
         &mut self,
         job: &JobName,
         from: Option<CheckpointId>,
         changes: &mut Vec<StoreChange>,
     ) {
+        if self.line_id(job) > from {
+            self.forget_retries(job, changes);
+        }
         let resumed_at = self.line_id(job).map(first_of_epoch);
         let is_known = |it: &Discard| it.after == from && it.resumed_at >= resumed_at;
         if from.is_some() && from < resumed_at && !self.recovery(job).discards.iter().any(is_known)

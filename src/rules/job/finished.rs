@@ -23,6 +23,15 @@ impl State {
         if finished != *known {
             self.change_recovery(job, changes, |it| it.finished = finished);
         }
+        if self.is_finished(job) {
+            self.forget_retries(job, changes);
+        }
+    }
+
+    /// Whether all workers have ended on purpose. That is also true of a job that has none left.
+    pub(super) fn is_finished(&self, job: &JobName) -> bool {
+        let finished = &self.recovery(job).finished;
+        self.roster_of(job).all(|it| has(finished, it.id))
     }
 
     /// A worker that opens a journal runs again. A restore or a rollback does not make it run.
@@ -46,6 +55,6 @@ impl State {
         recovery.resumes_itself
             && recovery.stop.is_none()
             && !self.roster_of(job).any(runs)
-            && !self.roster_of(job).all(|it| has(&recovery.finished, it.id))
+            && !self.is_finished(job)
     }
 }

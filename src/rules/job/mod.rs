@@ -11,6 +11,7 @@
 //! confirmed    the confirmed bytes of journals, and where some were discarded
 //! stop         `job stop` and `job start`
 //! finished     the workers that have ended on purpose
+//! retries      the rollbacks since the recovery line last advanced
 //! removal      `job rm`, and the way back
 //! savepoints   named states of the job
 //! survivors    workers that have outlived a lost cluster
@@ -33,6 +34,7 @@ mod finished;
 mod freeing;
 mod partial_rewinds;
 mod removal;
+mod retries;
 mod rewind;
 mod rollback;
 mod rosters;
@@ -82,6 +84,8 @@ pub(crate) struct Recovery {
     pub(crate) resumes_itself: bool,
     /// The workers that have ended on purpose, and have opened no journal since.
     finished: Vec<WorkerId>,
+    /// The rollbacks since the recovery line last advanced, by the worker that has caused them.
+    retries: Vec<pb::StoredRetries>,
     /// Who has stopped the job, until it is started again.
     pub(crate) stop: Option<TakeoverInfo>,
     /// The last rollback of the whole job.
@@ -227,11 +231,12 @@ message! { Recovery = pb::StoredRecovery {
     rosters, discards, forgotten_before, rollback, left_out, savepoints, rewind, is_removed,
     has_lost_line, archives_run_only, appended_unix_s, removed_line, removals,
     fenced, setbacks, reopened_line, cluster_restore, partial_rewinds, spent, is_independent,
-    resumes_itself, stop, finished
+    resumes_itself, stop, finished, retries
 } }
 
 crate::domain::wire::fields! { |it|
     TakeoverInfo = pb::Succession: succession_to_pb(it), succession_from_pb(Some(it));
+    pb::StoredRetries = pb::StoredRetries: it.clone(), Ok(it);
     Roster = pb::StoredRoster: it.clone().into(), it.try_into();
     ClusterRestore = pb::StoredClusterRestore: it.clone().into(), it.try_into();
     Survivor = pb::StoredSurvivor: (*it).into(), it.try_into();

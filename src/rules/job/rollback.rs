@@ -409,6 +409,7 @@ impl State {
             it.reopened_line = None;
             it.note_running();
         });
+        self.note_retry(job, asker, by.at_unix_ms, changes);
     }
 
     fn drop_checkpoints_after(

@@ -155,6 +155,7 @@ impl State {
             return;
         }
         let job = &self.workers[&id].name.job.clone();
+        self.forget_retries(job, changes);
         let is_listed = |it: &Removal| it.line.is_none() && has(&it.workers, id);
         if self.recovery(job).removals.iter().any(is_listed) {
             self.change_recovery(job, changes, |it| {

@@ -130,7 +130,8 @@ impl Listing {
         let mut rows = Rows::default();
         for job in jobs.iter().filter(|job| self.jobs.contains(&job.name)) {
             let is_urgent = job.late.count + job.silent.count > 0 || job.space.is_tight();
-            rows.add(is_urgent || job.down_ms.is_some(), || job_row(job));
+            let is_stuck = job.down_ms.is_some() || job.rollback_loop.is_some();
+            rows.add(is_urgent || is_stuck, || job_row(job));
         }
         let (job_columns, worker_columns) = match jobs.iter().any(|job| job.has_checkpoints) {
             true => (5, 5),
@@ -184,7 +185,14 @@ fn job_row(job: &JobSummary) -> [Html; 5] {
             all(job.down_ms.map(|_| badge("warning", "gone")))
         ),
         or_dash((job.late.count > 0).then(|| badge("warning", grouped(job.late.count)))),
-        checkpoint(job.line),
+        html!(
+            "{}{}",
+            checkpoint(job.line),
+            all(job
+                .rollback_loop
+                .as_ref()
+                .map(|_| badge("warning", "rollback loop")))
+        ),
     ]
 }
 

@@ -1,6 +1,7 @@
 mod consent;
 mod output;
 mod removals;
+mod retries;
 mod survivors;
 
 use std::collections::{BTreeMap, BTreeSet};
