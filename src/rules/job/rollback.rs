@@ -414,6 +414,7 @@ impl State {
             it.reopened_line = None;
             it.note_running();
         });
+        self.note_retry(job, asker, by.at_unix_ms, changes);
     }
 
     /// Takes a worker out that has joined after the rollback's checkpoint. One that was a plain writer before

@@ -2,6 +2,7 @@ mod consent;
 mod kinds;
 mod output;
 mod removals;
+mod retries;
 mod stops;
 mod survivors;
 
