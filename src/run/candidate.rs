@@ -48,6 +48,7 @@ pub(super) struct Candidate<'a> {
     pub(super) stands_by: bool,
     /// The cluster in which the worker was last seen in its job. If it is removed there, this process must not bring it back.
     active_in: Option<String>,
+    is_for_pods: bool,
     /// Whether this process has asked to bring a removed worker back.
     has_revived: bool,
     /// Whether this process has seen another cluster before the present one.
@@ -80,6 +81,7 @@ impl<'a> Candidate<'a> {
             standing: watch::Sender::default(),
             volume: watch::Sender::default(),
             seizes: run.take_over && held_in.is_none(),
+            is_for_pods: run.is_for_pods,
             stands_by: false,
             active_in: held_in,
             has_revived: false,
