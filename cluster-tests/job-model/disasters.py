@@ -181,19 +181,23 @@ class View(NamedTuple):
     # The newest checkpoint of each worker of the roster that has one after the line.
     ahead: dict[str, str]
     line: str | None
+    # The sizes of the journals that other writers than the members have written.
+    beside: dict[str, int]
 
     @staticmethod
     def of_model(job: Job) -> "View":
         savepoints = {name: str(id) for name, id in job.savepoints.items()}
         ahead = {worker: str(id) for id, made in sorted(job.begun.items()) for worker in made if worker in job.roster}
+        beside = {journal: len(it) for journal, it in job.beside.items()}
         if job.is_removed:
-            return View(job.journals, set(), savepoints, {}, None)
-        return View(job.journals, job.roster, savepoints, ahead, job.line and str(job.line))
+            return View(job.journals, set(), savepoints, {}, None, beside)
+        return View(job.journals, job.roster, savepoints, ahead, job.line and str(job.line), beside)
 
     @staticmethod
     def of_cluster(world: World, name: str) -> "View":
         run = world.product.run
         workers = {it["worker"].split("/")[1]: it for it in run(f"worker list {name}").succeeds().json["workers"]}
+        workers = {worker: it for worker, it in workers.items() if it["kind"] in ("member", "wallaroo")}
         journals = {
             worker: run(f"journal read {name}/{worker}/state --unconfirmed").succeeds().stdout if it["bytes"] else ""
             for worker, it in workers.items()
@@ -203,7 +207,10 @@ class View(NamedTuple):
         savepoints = {it["name"]: "lost" if it["lost"] else it["checkpoint"] for it in listed}
         line = run(f"checkpoint line {name}").succeeds().json["line"]
         newest = {worker: workers[worker]["newest_checkpoint"] for worker in roster}
-        return View(journals, roster, savepoints, {w: id for w, id in newest.items() if id not in (line, None)}, line)
+        ahead = {worker: id for worker, id in newest.items() if id not in (line, None)}
+        tails = {it["journal"].split("/", 1)[1]: it["tail"] for it in run(f"journal list {name}").json["journals"]}
+        beside = {journal: tail for journal, tail in tails.items() if tail and not journal.endswith("/state")}
+        return View(journals, roster, savepoints, ahead, line, beside)
 
     def fits(self, job: Job) -> bool:
         # The line that a removed job keeps shows only when the job comes back.

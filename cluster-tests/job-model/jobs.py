@@ -2,6 +2,7 @@
 
 import re
 
+import others
 from model import Id, Job, Journals
 from product import Result, require
 from world import Restore, World, now_ms, provided
@@ -167,6 +168,9 @@ def resume_hosts(world: World, job: Job) -> None:
     workers = world.random.sample(sorted(job.complete[line]), len(job.complete[line]))
     # A worker that was removed has no host, until a rollback has brought it back.
     workers.sort(key=lambda it: it not in job.roster)
+    if workers[0] in job.removed_by_operator:
+        world.product.run(f"job rollback {job.name} --worker {workers[0]}").is_refused("a restart undoes no removal")
+        roll_back(world, job, line, f"job rollback {job.name}")
 
     for worker in workers:
         command = f"job rollback {job.name} --worker {worker}"
@@ -204,6 +208,14 @@ def restore_all_at(world: World, job: Job, target: Id, flags: str = "") -> None:
 
 def rollback_by_hosts(world: World) -> None:
     resume_hosts(world, world.pick_job(lambda it: it.line))
+
+
+def rollback_beside_program(world: World) -> None:
+    job = world.pick_job(lambda it: it.is_running and it.line)
+    program = others.run_program(world, job)
+    complete_checkpoint(world, job)
+    resume_hosts(world, job)
+    others.delete_program(world, program)
 
 
 def restore_all(world: World) -> None:
@@ -324,10 +336,13 @@ def stale_write(world: World) -> None:
 # Workers and jobs
 
 
-def open_new_worker(world: World, job: Job) -> None:
+def open_new_worker(world: World, job: Job, is_of_wallaroo: bool = False) -> None:
     """The name may have been in use in a cluster that is lost."""
     worker = next(f"w{n}" for n in range(1, len(job.journals) + 2) if f"w{n}" not in job.journals)
     began = now_ms()
+    if is_of_wallaroo:
+        world.product.append_as_wallaroo(job.name, worker, f"app-{worker}.evlog.journal", "")
+        others.check_kinds(world, job, {worker: "wallaroo"})
     epoch = world.product.run(f"worker open {job.name}/{worker}").succeeds_quietly().json["epoch"]
     world.note_epoch(job, worker, epoch)
     job.add_worker(worker, epoch)
@@ -338,8 +353,9 @@ def add_job(world: World) -> None:
     provided(len(world.jobs) < JOBS_MAX)
     job = Job(world.product.new_name("job"))
     world.jobs[job.name] = job
-    for _ in range(world.random.randint(2, 3)):
-        open_new_worker(world, job)
+    for number in range(world.random.randint(2, 3)):
+        open_new_worker(world, job, is_of_wallaroo=number == 1)
+    others.add_others(world, job)
     complete_checkpoint(world, job)
 
 
@@ -383,9 +399,13 @@ def can_restart_alone(job: Job) -> bool:
 def restart_alone(world: World, job: Job) -> Result:
     """A supervisor restarts one worker without a restore. Its next checkpoint skips a number."""
     worker, began = world.pick(sorted(job.roster)), now_ms()
-    epoch = world.product.run(f"worker open {job.name}/{worker}").succeeds().json["epoch"]
-    note_restored(world, job, worker, epoch)
+    command = f"worker open {job.name}/{worker}"
+    if job.is_removed:
+        world.product.run(command).is_refused("a restart undoes no removal")
+        command += " --revive"
+    note_restored(world, job, worker, epoch := world.product.run(command).succeeds().json["epoch"])
     job.is_removed = False
+    job.removed_by_operator -= job.roster
     world.record(began)
 
     rollback_epoch = max(job.complete | job.begun).rollback_epoch

@@ -14,6 +14,7 @@ from random import Random
 
 import disasters
 import jobs
+import others
 from product import Fault, Product
 from world import NotNow, World, now_ms
 
@@ -27,6 +28,9 @@ WEIGHTS: dict[Operation, int] = {
     jobs.join_with_old_id: 4,
     jobs.await_checkpoint: 6,
     jobs.rollback_by_hosts: 3,
+    jobs.rollback_beside_program: 2,
+    others.write_beside: 6,
+    others.write_to_member: 3,
     jobs.restore_all: 3,
     jobs.resume: 10,
     jobs.rollback_only: 2,
@@ -74,6 +78,8 @@ def step(world: World, operations: list[Operation], done: list[tuple[str, int]])
         try:
             operation(world)
             world.moments_ms.append(now_ms())
+            for job in world.jobs.values():
+                others.check_bytes(world, job)
             return
         except NotNow:
             done.pop()

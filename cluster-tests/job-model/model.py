@@ -1,6 +1,7 @@
-"""What the manual says a job is. Each worker has one journal, and nothing here runs a command."""
+"""What the manual says a job is. Each member has one journal, and nothing here runs a command."""
 
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from typing import NamedTuple
 
 # The model relies on so many checkpoints before the line. The cluster keeps ten.
@@ -21,11 +22,23 @@ class Id(NamedTuple):
 Journals = dict[str, str]
 
 
+class Other(Enum):
+    """The state of a mirror or a plain writer."""
+
+    WRITES = auto()
+    # It has outlived its cluster.
+    FENCED = auto()
+    REMOVED = auto()
+
+
 @dataclass
 class Job:
     name: str
-    # Of all workers, also the removed ones.
+    # Of all members, also the removed ones.
     journals: Journals = field(default_factory=dict)
+    others: dict[str, Other] = field(default_factory=dict)
+    # What other writers than the members have written, by WORKER/JOURNAL.
+    beside: dict[str, str] = field(default_factory=dict)
     # The workers that the recovery line waits for, or did so when the job was removed.
     roster: set[str] = field(default_factory=set)
     # The recovery line and all checkpoints whose work it includes, in order.
@@ -38,6 +51,8 @@ class Job:
     discarded: list[Id] = field(default_factory=list)
     savepoints: dict[str, Id] = field(default_factory=dict)
     is_removed: bool = False
+    # The members that no restart brings back.
+    removed_by_operator: set[str] = field(default_factory=set)
     # That of the last rollback. `None` after a removal or a disaster, until the next rollback.
     rollback_epoch: int | None = 0
     # The same, but it outlasts a removal and a disaster.
@@ -79,6 +94,7 @@ class Job:
 
     def remove_worker(self, worker: str) -> None:
         self.roster.remove(worker)
+        self.removed_by_operator.add(worker)
         del self.epochs[worker]
         self.move_line()
 
@@ -98,6 +114,7 @@ class Job:
         self.kept = [*(id for id in self.kept if id < target), target]
         self.journals |= self.complete[target]
         self.roster = set(self.complete[target])
+        self.removed_by_operator -= self.roster
         self.begun, self.epochs = {}, {}
         self.is_removed = False
         self.rollback_epoch = self.last_rollback_epoch = rollback_epoch
@@ -105,10 +122,13 @@ class Job:
     def fence(self) -> None:
         """Ends all processes, and the rollback that they belong to."""
         self.rollback_epoch, self.epochs = None, {}
+        self.others = {name: Other.FENCED if it == Other.WRITES else it for name, it in self.others.items()}
 
     def remove(self) -> None:
         self.fence()
         self.is_removed = True
+        self.others = dict.fromkeys(self.others, Other.REMOVED)
+        self.removed_by_operator |= self.roster
 
 
 Jobs = dict[str, Job]

@@ -72,6 +72,12 @@ def free_addresses(number: int) -> list[str]:
     return [f"{host}:{port}" for port in ports]
 
 
+def listens(address: str) -> bool:
+    host, port = address.split(":")
+    with socket.socket() as probe:
+        return probe.connect_ex((host, int(port))) == 0
+
+
 class Product:
     """Runs commands in the directory `top`. Each restored cluster has the first one's addresses."""
 
@@ -131,13 +137,30 @@ class Product:
                 [self.program, *words], env=self.env, stdin=subprocess.DEVNULL, stdout=log, stderr=log
             )
 
-        def listens() -> bool:
-            host, port = http.split(":")
-            with socket.socket() as probe:
-                return probe.connect_ex((host, int(port))) == 0
-
         # The server opens its HTTP port last.
-        self.until("the server listens", listens)
+        self.until("the server listens", lambda: listens(http))
+
+    def append_as_wallaroo(self, job: str, worker: str, file: str, content: str) -> None:
+        """Writes a new file through a gateway, in Wallaroo's protocol."""
+        (address,) = free_addresses(1)
+        words = [str(self.program), "gateway", f"--job={job}", f"--listen={address}"]
+        with (self.top / "server.log").open("ab") as log:
+            gateway = subprocess.Popen(words, env=self.env, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        try:
+            self.until("the gateway listens", lambda: listens(address))
+            host, port = address.split(":")
+            with socket.create_connection((host, int(port)), PATIENCE_S) as link, link.makefile("rb") as answers:
+                for request in (f"u{worker}", f"a{file}\t0"):
+                    link.sendall(len(request).to_bytes(4) + request.encode())
+                    answer = answers.read(int.from_bytes(answers.read(4)))
+                    require(answer == b"ok", f"the gateway answers {request!r} with {answer!r}")
+                link.sendall(content.encode())
+                link.shutdown(socket.SHUT_WR)
+                # The gateway closes the connection once all is durable.
+                answers.read()
+        finally:
+            gateway.kill()
+            gateway.wait()
 
     def kill_server(self) -> None:
         if self.server:
