@@ -1,7 +1,7 @@
 //! Promise 3: a fenced writer's bytes never appear, and it is told who and when.
 
 use dos_cluster::{
-    client::{AppendOptions, AppendStream, Effect, ErrorKind, Floor},
+    client::{AppendOptions, AppendStream, Consent, Effect, ErrorKind, Floor, TakeoverOptions},
     domain::{Epoch, JournalKind, Offset, Rejected, RestorePoint, Writer},
     pb::{self, rejected::Reason},
 };
@@ -14,6 +14,19 @@ use crate::journal;
 
 const OLD: u64 = 1;
 const NEW: u64 = 2;
+
+/// A takeover with the consent to fence a writer that is alive.
+pub(crate) fn fencing(expected_epoch: Option<Epoch>, by: &str) -> TakeoverOptions {
+    let mut consent = Consent::default();
+    consent.fence_primary = true;
+    TakeoverOptions {
+        expected_epoch,
+        point: RestorePoint::Latest,
+        by: by.into(),
+        endpoint: None,
+        consent,
+    }
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bytes_of_a_worker_that_was_taken_over_never_appear_and_it_is_told_by_whom() {
@@ -47,15 +60,8 @@ async fn bytes_of_a_worker_that_was_taken_over_never_appear_and_it_is_told_by_wh
     )
     .await;
     assert_pattern(OLD, 0, &before.unwrap());
-    let taken = client
-        .takeover(
-            &journal.owner,
-            None,
-            RestorePoint::Latest,
-            "a test that restores",
-        )
-        .await
-        .unwrap();
+    let options = fencing(None, "a test that restores");
+    let taken = client.takeover_with(&journal.owner, options).await.unwrap();
     assert_eq!(taken.epoch.0, 2);
     let (_, _, cut) = taken.journals.values().next().copied().unwrap();
     assert!(cut.0 >= 10_000, "what was durable stays: {cut}");
@@ -181,12 +187,7 @@ async fn a_leader_that_was_paused_over_a_takeover_acknowledges_nothing_of_the_ol
     old.send(pattern(OLD, 10_000, 10_000)).await;
 
     phase("the others elect, and the worker is taken over there");
-    let taken = client.takeover(
-        &journal.owner,
-        Some(Epoch(1)),
-        RestorePoint::Latest,
-        "a rescuer",
-    );
+    let taken = client.takeover_with(&journal.owner, fencing(Some(Epoch(1)), "a rescuer"));
     match taken.await {
         Ok(taken) => {
             let (_, _, cut) = taken.journals.values().next().copied().unwrap();

@@ -32,6 +32,7 @@ mod gateway;
 mod going_back;
 mod health;
 mod joining;
+mod kinds;
 mod legacy_advice;
 mod legacy_edges;
 mod legacy_jobs;

@@ -117,7 +117,11 @@ async fn a_removed_job_keeps_its_line_and_then_goes_on_as_any_other() {
     );
 
     phase("a worker that outlives the removal completes nothing alone");
-    exact(&cluster, "$dos job rm j --yes; make 2:4 a").await;
+    exact(
+        &cluster,
+        "$dos job rm j --yes; $dos worker open j/a --revive; make 2:4 a",
+    )
+    .await;
     let waited = sh(&cluster, "$dos checkpoint await j 2:4 --timeout 4s").await;
     let _ = waited.exits_with(8, &["these workers lack it: b"]);
     assert_eq!(exact(&cluster, "all").await, "a=1 2 1:3;b=1 2 1:3;");

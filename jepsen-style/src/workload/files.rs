@@ -245,6 +245,7 @@ impl FileWorker<'_> {
         self.load.run.push_files(began(to));
         loop {
             let mut options = RestoreOptions::new(self.worker.clone(), &dir, "the next life");
+            options.consent.fence_primary = true;
             if let Some((rollback_epoch, number)) = to {
                 options.consent.discard = true;
                 options.point = RestorePoint::Checkpoint(CheckpointId {

@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::Result;
 use dos_cluster::{
-    client::{Client, ClientError},
+    client::{Client, ClientError, Consent, TakeoverOptions},
     domain::{CheckpointId, Epoch, JournalName, Offset, Rejected, RestorePoint, WorkerRef},
 };
 use tokio::{
@@ -91,8 +91,18 @@ impl Worker {
         self.load
             .run
             .push(Event::TakeoverBegan { takeover, worker });
+        // The old instance is left running, to see that it is fenced.
+        let mut consent = Consent::default();
+        consent.fence_primary = true;
+        let options = TakeoverOptions {
+            expected_epoch: Some(from),
+            point: RestorePoint::Latest,
+            by: by.into(),
+            endpoint: None,
+            consent,
+        };
         let taken = client
-            .takeover(&self.id, Some(from), RestorePoint::Latest, by)
+            .takeover_with(&self.id, options)
             .await
             .inspect_err(|error| self.load.failed(self.name, "take over", error))?;
         let tails = taken.journals.iter().map(|(name, (.., tail))| (name, tail));

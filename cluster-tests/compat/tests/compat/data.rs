@@ -410,6 +410,7 @@ async fn what_ed78fdf_has_stored_opens_whole_and_stays_so() {
     sh(&cluster, script).await;
     assert_jobs(&cluster).await;
     crate::kinds::assert_readable(&cluster).await;
+    crate::kinds::assert_derived(&cluster).await;
     cluster.finish().await;
 }
 

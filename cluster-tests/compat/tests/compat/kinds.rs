@@ -137,3 +137,36 @@ pub(crate) async fn assert_readable(cluster: &TestCluster) {
         assert_eq!(sh(cluster, &script).await, expected);
     }
 }
+
+/// Checks the kinds that the upgrade has derived, and that no rollback costs another kind a byte.
+pub(crate) async fn assert_derived(cluster: &TestCluster) {
+    let kinds = async |jobs: &str| {
+        let list = r#"$BIN worker list $job -o json | jq -r '.workers[] | "\(.worker | sub("-.*"; ""))=\(.kind)"'"#;
+        sh(
+            cluster,
+            &format!("for job in {jobs}; do {list}; done | xargs"),
+        )
+        .await
+    };
+    assert_eq!(
+        kinds("feed library wallaroo").await,
+        "feed/p1=writer library/producer=writer library/w1=member wallaroo/bench=writer \
+         wallaroo/initializer=wallaroo wallaroo/worker2=wallaroo\n"
+    );
+    assert!(kinds("shop").await.starts_with("shop/w1=program"));
+
+    phase("the benchmark's worker no longer holds the line back");
+    let line = "$BIN checkpoint line wallaroo -o json | jq -r .line";
+    assert_eq!(sh(cluster, line).await, "0:5\n");
+
+    phase("a rollback cuts only the member, and each mirror says what it is");
+    let go_on = "$BIN job rollback mixed >&2
+        mirror() { mkdir again-$1; echo \"$3\" > again-$1/access.log; $BIN mirror $1/$2 again-$1 --journal '*.log' --once >&2; }
+        mirror logs web 'GET /'; mirror mixed logs 'GET /mixed'
+        $BIN journal read mixed/w1/state --unconfirmed; $BIN journal read mixed/producer/events";
+    assert_eq!(sh(cluster, go_on).await, "confirmed\norder\n");
+    assert_eq!(
+        kinds("logs mixed").await,
+        "logs/web=mirror mixed/logs=mirror mixed/producer=writer mixed/w1=member\n"
+    );
+}

@@ -131,12 +131,21 @@ async fn a_host_without_standby_waits_for_the_start_and_failures_are_reported() 
 }
 
 #[tokio::test]
-async fn a_new_run_brings_a_removed_worker_back_although_it_is_stopped() {
+async fn a_removed_worker_stays_removed_until_it_is_revived_and_is_then_still_stopped() {
     let Some((cluster, a, b)) = two_hosts().await else {
         return;
     };
     a.sh("$RUN -- touch /srv/shop/kept; $BIN worker stop shop/db; $BIN worker rm shop/db --yes")
         .await;
+    for host in [&a, &b] {
+        host.fails(
+            "$RUN --standby -- true",
+            4,
+            &["worker open shop/db --revive"],
+        )
+        .await;
+    }
+    a.sh("$BIN worker open shop/db --revive").await;
     let mut run = b.start("$RUN -- ls /srv/shop");
     run.says("the worker is stopped").await;
     let retired = "$BIN worker list shop -o json | jq '.workers[0] | with_entries(select(.key | test(\"retired\")))[]'";

@@ -280,6 +280,9 @@ impl Shop {
             for run in std::mem::take(&mut self.runs) {
                 run.exits_with(4, "removed").await;
             }
+            self.hosts[holder]
+                .sh("$BIN worker open shop/db --revive")
+                .await;
             self.runs = self.hosts.iter().map(|it| it.start(RUN)).collect();
         }
     }

@@ -21,7 +21,7 @@ async fn commands_for_other_workers_do_not_harm_it() {
     for (line, cure) in [
         (
             "journal rm --yes shop/db/dos-run.store",
-            "worker rm shop/db",
+            "`worker rm` removes the worker",
         ),
         (
             "journal append shop/db/dos-run.store < /dev/null",

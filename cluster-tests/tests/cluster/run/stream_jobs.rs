@@ -82,7 +82,7 @@ async fn a_job_is_rolled_back_as_a_whole_and_no_discarded_checkpoint_is_confirme
     assert_eq!(
         sh(
             &host,
-            "($BIN job rm j --yes; $BIN worker open j/d; $BIN job rm j --yes) >&2; all"
+            "($BIN job rm j --yes; $BIN worker open j/d --revive; $BIN job rm j --yes) >&2; all"
         )
         .await,
         "4:5 4:5"
