@@ -28,7 +28,6 @@ mod _native {
 
     #[pymodule_init]
     fn init(module: &pyo3::Bound<'_, pyo3::types::PyModule>) -> pyo3::PyResult<()> {
-        use pyo3::prelude::*;
         // A process may lose access to Python's library before the first message, as by `setuid`.
         module.py().import("logging").map(drop)
     }
