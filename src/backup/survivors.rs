@@ -79,12 +79,9 @@ fn newer_beside(dir: &Path, manifest: &Manifest) -> Option<String> {
     Some(newer?.display().to_string())
 }
 
-/// Whether a backup has a later state than `earlier`. A cluster that was recovered or restored from
-/// a full backup continues the log in a later term, which a new, empty one does not.
+/// Whether a backup has a later state of the same cluster. Nothing in a backup says which cluster it continues.
 fn follows(backup: &Manifest, earlier: &Manifest) -> bool {
-    let (last, then) = (backup.last.log_id(), earlier.last.log_id());
-    let continues = last.term > then.term && backup.made_at_unix_ms > earlier.made_at_unix_ms;
-    last.index > then.index && (backup.cluster == earlier.cluster || continues)
+    backup.cluster == earlier.cluster && backup.last.log_id().index > earlier.last.log_id().index
 }
 
 #[cfg(test)]
@@ -98,17 +95,14 @@ mod tests {
     }
 
     #[test]
-    fn only_a_later_state_of_the_cluster_or_of_its_successor_is_newer() {
+    fn only_a_later_state_of_the_same_cluster_is_newer() {
         let restored = manifest(1, "2.1.50", 100);
         for (other, is_newer) in [
             (manifest(1, "2.1.51", 200), true),
             (manifest(1, "2.1.51", 7), true),
-            (manifest(2, "3.4.60", 200), true),
+            (manifest(2, "3.4.60", 200), false),
             (manifest(1, "2.1.50", 200), false),
             (manifest(1, "2.1.49", 7), false),
-            (manifest(2, "1.1.60", 200), false),
-            (manifest(2, "3.1.9", 200), false),
-            (manifest(2, "3.4.60", 7), false),
         ] {
             let parent = tempfile::tempdir().unwrap();
             let [own, beside] = ["own", "beside"].map(|it| parent.path().join(it));
