@@ -95,10 +95,12 @@ pub struct OpenOptions {
     pub epoch: Option<Epoch>,
     /// What the caller is. `None`: a new worker is a member of its job, and a known one stays what it is.
     pub kind: Option<WorkerKind>,
-    /// The journal that a plain writer is about to open. If that is a new journal of a member, the job's rollbacks leave it alone.
+    /// The journal that a plain writer is about to open.
     pub journal: Option<JournalName>,
     /// Bring the worker back if an operator has removed it.
     pub revive: bool,
+    /// Refuse the open if the present writer of `journal` is alive. The caller's append stream would fence it.
+    pub spares_live_writer: bool,
 }
 
 impl OpenOptions {
@@ -197,8 +199,12 @@ impl Client {
             kind: options.kind.to_pb(),
             journal: options.journal.to_pb(),
             revive: options.revive,
+            spares_live_writer: options.spares_live_writer,
         };
-        let plan = self.plan(format!("open worker {worker}"), true);
+        let mut plan = self.plan(format!("open worker {worker}"), true);
+        if options.spares_live_writer {
+            plan.attempt_timeout += WRITER_WATCH_MAX;
+        }
         let (opened, _) = unary!(self, plan, WorkersClient.open(open))?;
         Ok((Epoch(opened.epoch), opened.created))
     }

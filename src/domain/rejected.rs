@@ -330,9 +330,9 @@ pub enum Rejected {
         /// How much of the lease is left, by the servers' clocks.
         remaining_ms: u64,
     },
-    /// A takeover of another worker than a program lacks [`Consent::fence_primary`](super::Consent::fence_primary).
+    /// A request would fence another live writer than a program, and lacks [`Consent::fence_primary`](super::Consent::fence_primary).
     #[error(
-        "worker {worker} is {kind}, and is running: a takeover would fence it for good. \
+        "worker {worker} is {kind}, and is running: this would fence it for good. \
          `dos-cluster restore --copy` gives its files and leaves it running. To replace it, end it \
          first, or give --yes, or `consent.fence_primary` in a program"
     )]

@@ -132,7 +132,7 @@ impl DirScanner {
         };
         let mut scan = self.look(None).await?;
         let (directory, mut is_last) = (scan.directory, false);
-        // Open the worker only when there is a file: a worker with nothing to mirror would hold back its job's recovery line.
+        // Open the worker only when there is a file: a mistaken pattern should leave no worker behind.
         while scan.files.is_empty() {
             let is_refused = !scan.refused.is_empty();
             self.board.refused(scan.refused);
@@ -167,10 +167,26 @@ impl DirScanner {
                 Err(Interrupted::Paused) => worker = self.begin_again(&worker).await?,
             }
             scan = self.look(Some(directory)).await?;
+            self.forget_files(&scan);
         }
     }
 
-    /// After a stop of the job, waits for its start, and makes every file a new one to the next scan.
+    /// Makes every file of a scan a new one. A file that has gone during a stop of the job may lack its end in the cluster.
+    fn forget_files(&mut self, scan: &Scan) {
+        for name in Vec::from_iter(self.files.keys().cloned()) {
+            if self.settings.delete || scan.files.contains_key(&name) {
+                self.forget(&name);
+                continue;
+            }
+            let fault = MirrorFault::Replaced {
+                path: self.options.directory.join(name.as_str()),
+                journal: self.options.worker.journal(name.clone()),
+            };
+            self.board.phase(&name, FilePhase::Stopped(fault), None);
+        }
+    }
+
+    /// After a stop of the job, waits for its start.
     async fn begin_again(&mut self, fenced: &Worker) -> Result<Worker, MirrorError> {
         self.tasks.shutdown().await;
         self.audits = JoinSet::new();
@@ -181,9 +197,6 @@ impl DirScanner {
             time::sleep(ASK_FOR_START_EVERY).await;
         }
         self.complete.clear();
-        for name in std::mem::take(&mut self.files).keys() {
-            self.board.forget(name);
-        }
         Ok(worker)
     }
 

@@ -158,6 +158,11 @@ impl JobCheckpoints {
         self.holders.keys().next_back().copied()
     }
 
+    /// How many members the line waits for.
+    pub(super) fn members(&self) -> usize {
+        self.workers
+    }
+
     pub(super) fn has_workers(&self) -> bool {
         self.workers > 0
     }

@@ -1,6 +1,6 @@
 //! One worker: its epoch, its journals, its checkpoints.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::checkpoint::Checkpoint;
 use crate::{
@@ -40,8 +40,6 @@ pub struct Worker {
     pub kind: WorkerKind,
     /// How the servers have learnt the kind.
     pub kind_source: KindSource,
-    /// The journals of a member that a plain writer has created. A rollback leaves them alone, unless its checkpoint covers them.
-    pub guest_journals: BTreeSet<JournalName>,
     /// The stops of its job that have fenced it, if nothing else has since.
     pub stops: Option<pb::Stops>,
     /// The operator has restored the cluster to an earlier state, and has not restored the worker or taken it over since.
@@ -64,7 +62,6 @@ impl Worker {
             is_removed_by_operator: false,
             kind: WorkerKind::Member,
             kind_source: KindSource::Unspecified,
-            guest_journals: BTreeSet::new(),
             stops: None,
             is_abandoned: false,
         }

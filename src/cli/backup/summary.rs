@@ -87,7 +87,7 @@ impl Restored {
         });
         context.output.talk(
             "next: start the server, then admit the others, which start with empty directories: dos-cluster join HOST:PORT\n\
-             then restart the workers in their own directories, and restore only those whose directory is gone;\n\
+             then restart the workers in their own directories, and restore those whose directory is gone or is refused;\n\
              workers with checkpoints that depend on each other need `dos-cluster job rollback` instead",
         );
     }

@@ -11,7 +11,7 @@ use crate::{
     console::{
         Context, Exit, Failure, arguments::positive_duration, output::whoami, signals::until_signal,
     },
-    domain::JobName,
+    domain::{JobName, WorkerKind},
     env::time::{self, Duration},
     quote::argument,
 };
@@ -84,12 +84,14 @@ impl JobControl {
             false => format!("job {job} is started"),
         })?;
         if !stopped
-            && !others.is_empty()
+            && others
+                .iter()
+                .any(|it| it.worker_kind() != WorkerKind::Mirror)
             && client.job_details(job).await?.resumes_itself != Some(true)
         {
             context
                 .output
-                .talk("next: start the workers that the stop has fenced. A mirror needs --adopt, a script a new epoch from `worker open`, and any other a `restore`");
+                .talk("next: restart the workers that the stop has fenced, in their own directories. A script gets its new epoch from `worker open`. Mirrors go on by themselves");
         }
         Ok(Exit::Done)
     }

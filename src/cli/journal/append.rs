@@ -36,7 +36,8 @@ Examples:
   dos-cluster journal append tour/w1/notes ./notes.txt --at 6
   dos-cluster journal append tour/w1/notes ./more.txt --epoch 1
 
-Creates the worker and the journal if they do not exist. Fences anybody else who has the journal open for writing. An ops
+Creates the worker and the journal if they do not exist. Fences anybody else who has the journal open for writing: if
+that writer is alive, only with --yes or --epoch. An ops
 journal, from which a worker's files are restored, accepts only whole records, and only with --kind ops.
 Exit code 4 if --at is not the journal's end, or --epoch not the worker's epoch; 8 if it is unknown how much arrived: then
 `journal stat` shows the end.")]
@@ -57,6 +58,9 @@ pub(in super::super) struct Append {
     /// this epoch
     #[arg(long, value_name = "EPOCH")]
     epoch: Option<u64>,
+    /// Fence the journal's present writer even if it is alive
+    #[arg(long, short)]
+    yes: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -206,6 +210,7 @@ impl Append {
         let worker = &self.journal.owner;
         let options = OpenOptions {
             epoch: self.epoch.map(Epoch),
+            spares_live_writer: self.epoch.is_none() && !self.yes,
             ..OpenOptions::plain_writer(&self.journal)
         };
         let (epoch, is_new) = client.reopen_worker(worker, options).await?;

@@ -209,7 +209,7 @@ impl Reporter {
         if snapshot.worker_is_new && !self.is_new_said {
             self.is_new_said = true;
             lines.push(Line::Note(format!(
-                "note: worker {} is new in job {}, whose recovery line now waits for it",
+                "note: worker {} is new in job {}, as a mirror",
                 self.worker, self.worker.job
             )));
         }

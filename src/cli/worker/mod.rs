@@ -72,7 +72,7 @@ A script that keeps the epoch, and gives it to `journal append --epoch` and `che
         /// The worker
         #[arg(value_name = "JOB/WORKER")]
         worker: WorkerRef,
-        /// What writes the worker [default: member, if the worker is new]
+        /// What writes the worker [default: member, if the worker is new or its job has no checkpoint yet]
         #[arg(long)]
         kind: Option<OpenKind>,
         /// Bring back a worker that `worker rm` or `job rm` has removed, with its data
@@ -269,6 +269,16 @@ async fn open(
     let (epoch, created) = client.open_worker_with(worker, options).await?;
     if created {
         say_new(context, &client, worker).await;
+    } else if kind.is_none() && !revive && joins_new_job(&client, worker).await {
+        let options = OpenOptions {
+            kind: Some(WorkerKind::Member),
+            ..OpenOptions::default()
+        };
+        client.open_worker_with(worker, options).await?;
+        context.output.talk(&format!(
+            "note: worker {worker} was a plain writer, and its job's recovery line now waits for \
+             it; `--kind writer` undoes that"
+        ));
     }
     let opened = Opened {
         worker: worker.to_string(),
@@ -279,6 +289,16 @@ async fn open(
         .output
         .show(&opened, |opened| opened.epoch.to_string())?;
     Ok(Exit::Done)
+}
+
+/// Whether a plain writer is opened before its job's first checkpoint, which is how a script names the job's members.
+async fn joins_new_job(client: &Client, worker: &WorkerRef) -> bool {
+    let stat = client.stat_worker(worker).await;
+    if !matches!(stat, Ok(Some(it)) if it.worker_kind() == WorkerKind::Writer) {
+        return false;
+    }
+    let listed = client.list_checkpoints(&worker.job, None, Floor::Linearizable);
+    listed.await.is_ok_and(|it| it.checkpoints.is_empty())
 }
 
 /// Says what a new worker is, because that decides whether its job waits for it.

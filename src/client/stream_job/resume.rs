@@ -195,6 +195,18 @@ impl Job {
         Ok(())
     }
 
+    /// Registers all workers of the job in one command. Returns false if the job is stopped.
+    async fn declare_members(&self) -> Result<bool, ClientError> {
+        let declared = self.client.declare_members(&self.name, self.workers.iter());
+        match declared.await {
+            Ok(()) => Ok(true),
+            Err(error) if matches!(error.rejected(), Some(Rejected::JobStopped { .. })) => {
+                Ok(false)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
     /// `None` if the job was rolled back or stopped meanwhile. Without `excludes`, the scan is off.
     async fn try_resume(
         &self,
@@ -213,19 +225,11 @@ impl Job {
             native: true,
             ..RestoreOptions::new(worker.clone(), directory, &by)
         };
-        match client
-            .declare_members(&self.name, self.workers.iter())
-            .await
-        {
-            Err(error) if matches!(error.rejected(), Some(Rejected::JobStopped { .. })) => {
-                return Ok(None);
-            }
-            declared => declared?,
+        if !self.declare_members().await? {
+            return Ok(None);
         }
-        let resume = Resume {
-            scans: excludes.is_some(),
-        };
-        let restore = Box::pin(Checked::of_worker(client, options, resume)).await?;
+        let scans = excludes.is_some();
+        let restore = Box::pin(Checked::of_worker(client, options, Resume { scans })).await?;
         let (place, name, left_out) = (directory.to_owned(), worker.clone(), excludes.clone());
         let mappings = task::blocking(move || {
             scan::refuse_read_only(&place)?;

@@ -6,7 +6,12 @@ use crate::{
         testing::worker,
         tests::{foreign_takeover, newest_cluster, set_stopped},
     },
-    mirror::{DirMirror, MirrorError, MirrorOptions, fault::is_stop, forget},
+    mirror::{
+        DirMirror, MirrorError, MirrorOptions,
+        fault::{MirrorFault, is_stop},
+        forget,
+        status::FilePhase,
+    },
     rules::{Command, FencePast},
 };
 
@@ -47,6 +52,25 @@ async fn a_mirror_waits_while_its_job_is_stopped_and_then_goes_on() {
     mirror.stop();
     mirror.ended().await.unwrap();
     assert_eq!(cluster.journal(&journal("a.journal")).0, b"0xxy");
+}
+
+#[tokio::test]
+async fn a_file_that_goes_during_a_stop_is_reported() {
+    let cluster = newest_cluster().await;
+    let (dir, path) = mirrored(&cluster, b"0").await;
+    let mirror = DirMirror::start(&cluster.client(&[0]), options(dir.path()));
+    append(&path, b"1");
+    until(&mirror, "mirroring", |it| is_durable(it, "a.journal", 2)).await;
+    set_stopped(&cluster, true);
+    append(&path, b"x");
+    until_it_waits(&mirror).await;
+    std::fs::remove_file(&path).unwrap();
+    set_stopped(&cluster, false);
+    until(&mirror, "reporting the file", |it| {
+        let mut phases = it.files.values().map(|it| &it.phase);
+        phases.any(|it| matches!(it, FilePhase::Stopped(MirrorFault::Replaced { .. })))
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -59,7 +59,7 @@ pub(super) async fn roll_back(
             worker,
         });
         let workers = Vec::from_iter(workers);
-        Box::pin(live_writers::refuse_live(context, &call, &workers)).await?;
+        Box::pin(live_writers::refuse_live(context, &call, &workers, None)).await?;
     }
 
     // With the epoch in it, a command that is applied late does not end the next run.

@@ -10,7 +10,7 @@ use tonic::{Status, metadata::MetadataMap};
 
 use super::{deadline, reads};
 use crate::{
-    domain::{FencingToken, JournalId, Rejected, WorkerRef, limits::WRITER_WATCH_MAX},
+    domain::{FencingToken, JournalId, JournalName, Rejected, WorkerRef, limits::WRITER_WATCH_MAX},
     env::time::{self, Instant},
     node::{append::StreamsElsewhere, context::NodeContext, status::NodeError},
     rules::State,
@@ -25,7 +25,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// The writers that have not closed their journals, each with the refusal that protects it.
 fn open_writers(
     state: &State,
-    workers: &[WorkerRef],
+    (workers, only): (&[WorkerRef], Option<&JournalName>),
 ) -> Vec<((JournalId, FencingToken), Rejected)> {
     let workers = workers.iter().flat_map(|it| state.worker(it));
     let mut open = Vec::new();
@@ -34,25 +34,30 @@ fn open_writers(
             .journals
             .values()
             .flat_map(|id| state.journal_by_id(*id));
-        open.extend(journals.filter(|it| it.writer_open).map(|it| {
-            let (worker, kind) = (worker.name.clone(), worker.kind);
-            ((it.id, it.token), Rejected::WriterIsAlive { worker, kind })
-        }));
+        open.extend(
+            journals
+                .filter(|it| it.writer_open && only.is_none_or(|only| it.name == *only))
+                .map(|it| {
+                    let (worker, kind) = (worker.name.clone(), worker.kind);
+                    ((it.id, it.token), Rejected::WriterIsAlive { worker, kind })
+                }),
+        );
     }
     open
 }
 
-/// Returns at once unless one of the workers has an open writer.
+/// Returns at once unless one of the workers has an open writer: of any journal, or `only` of that one.
 pub(super) async fn refuse_live(
     context: &NodeContext,
     call: &MetadataMap,
     workers: &[WorkerRef],
+    only: Option<&JournalName>,
 ) -> Result<(), Status> {
     let until = deadline(call, context.config.request_timeout);
     let (view, _) = reads::view(context, call, None).await?;
     let (active, began) = (context.active()?, Instant::now());
     loop {
-        let open = open_writers(&view.read(), workers);
+        let open = open_writers(&view.read(), (workers, only));
         if open.is_empty() {
             return Ok(());
         }

@@ -9,6 +9,7 @@ use super::{
     deadline,
     endpoints::{self, Watchers},
     lists::{List, Parts, Scope},
+    live_writers::refuse_live,
     propose::{decide, decide_until, propose},
     reads::{self, ServedFrom},
 };
@@ -18,7 +19,7 @@ use crate::{
     env::time,
     node::{context::NodeContext, history, status::NodeError},
     pb::{self, change_timeline::Change, outcome::Outcome},
-    rules::{ChangeLease, Command, Takeover},
+    rules::{ChangeLease, Command, OpenWorker, Takeover},
 };
 
 /// The service.
@@ -161,6 +162,17 @@ impl pb::workers_server::Workers for Workers {
         &self,
         request: Request<pb::OpenWorker>,
     ) -> Result<Response<pb::WorkerOpened>, Status> {
+        if request.get_ref().spares_live_writer {
+            let open = OpenWorker::try_from(request.get_ref().clone()).map_err(NodeError::from)?;
+            let (workers, call) = (std::slice::from_ref(&open.worker), request.metadata());
+            Box::pin(refuse_live(
+                &self.context,
+                call,
+                workers,
+                open.journal.as_ref(),
+            ))
+            .await?;
+        }
         propose!(&self.context, request, OpenWorker => WorkerOpened)
     }
 
@@ -173,12 +185,7 @@ impl pb::workers_server::Workers for Workers {
         let takeover = Takeover::try_from(takeover).map_err(NodeError::from)?;
         if !takeover.consent.is_some_and(|it| it.fence_primary) {
             let workers = std::slice::from_ref(&takeover.worker);
-            Box::pin(super::live_writers::refuse_live(
-                &self.context,
-                &call,
-                workers,
-            ))
-            .await?;
+            Box::pin(refuse_live(&self.context, &call, workers, None)).await?;
         }
         let command = Command::Takeover(takeover);
         decide_until(&self.context, command, until, |outcome| match outcome {

@@ -11,7 +11,7 @@ use crate::{
             worker_from_pb, worker_to_pb,
         },
     },
-    pb,
+    pb::{self, KindSource},
     rules::{Checkpoint, State, StoreChange, Worker, kinds::Action},
 };
 
@@ -44,7 +44,10 @@ impl State {
         let worker = self.worker(&commit.worker)?;
         self.fence_lost(worker, commit.epoch)?;
         self.check_not_stopped(worker)?;
-        worker.check_not_removed()?;
+        if worker.is_removed_by_operator {
+            self.check_return(worker)?;
+            worker.check_not_removed()?;
+        }
         let joins = self.check_kind(worker, Action::CommitCheckpoint)? != worker.kind;
         let mut offsets = BTreeMap::new();
         for (name, offset) in &commit.offsets {
@@ -110,9 +113,16 @@ impl State {
         covers: &BTreeMap<JournalId, Offset>,
     ) -> BTreeMap<JournalId, Offset> {
         let last = worker.newest_checkpoint();
+        let has_older_bytes = !worker.kind.is_member()
+            || matches!(worker.kind_source, KindSource::Upgrade | KindSource::Change);
         let is_left_out = |id: JournalId| match covers.get(&id) {
             None => true,
-            Some(end) => end.0 == 0 && last.is_some_and(|it| it.cut_at(id).0 > 0),
+            Some(end) => {
+                end.0 == 0
+                    && last.map_or(has_older_bytes && !worker.is_program(), |it| {
+                        it.cut_at(id).0 > 0
+                    })
+            }
         };
         let ids = worker.journals.values().copied();
         let ends = ids.filter(|id| self.records_kinds() && is_left_out(*id));

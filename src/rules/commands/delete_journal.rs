@@ -73,11 +73,7 @@ impl State {
         changes: &mut Vec<StoreChange>,
     ) {
         let worker = self.worker_mut(owner);
-        for (name, _) in worker.journals.extract_if(.., |_, id| gone.contains(id)) {
-            if worker.guest_journals.remove(&name) {
-                changes.push(StoreChange::Worker(owner));
-            }
-        }
+        worker.journals.retain(|_, id| !gone.contains(id));
         for checkpoint in worker.checkpoints.values_mut() {
             let named = checkpoint.offsets.len() + checkpoint.left_out.len();
             checkpoint.offsets.retain(|id, _| !gone.contains(id));

@@ -251,7 +251,7 @@ pub(in crate::rules) mod tests {
         };
         assert_eq!(folds(&bench), Some((2, 2)));
         // A restore at a checkpoint from before there was the journal.
-        bench.accept(&commit("j/a", 1, 1, &[]));
+        bench.accept(&commit("j/a", 1, 1, &[("x", 0)]));
         bench.take_over("j/a", RestorePoint::Line);
         assert_eq!((bench.tail("j/a/x"), folds(&bench)), (0, None));
         assert_eq!(bench.state.journal_by_id(next.journal), None);

@@ -104,8 +104,10 @@ impl State {
         self.rejoin(journal.owner, changes);
         self.note_writing(journal.owner, changes);
         self.note_unfinished(journal.owner, changes);
+        let owner = journal.owner;
         self.put_journal(journal);
         changes.push(StoreChange::Journal(id));
+        self.note_event_log(owner, open, changes);
         Ok(Outcome::JournalOpened(OpenedJournal {
             journal: id,
             token,

@@ -25,6 +25,8 @@ pub struct OpenWorker {
     pub journal: Option<JournalName>,
     /// Brings the worker back if an operator has removed it.
     pub revive: bool,
+    /// The server that takes the request refuses it if the writer of `journal` is alive.
+    pub spares_live_writer: bool,
 }
 
 impl OpenWorker {
@@ -38,14 +40,17 @@ impl OpenWorker {
             kind: None,
             journal: None,
             revive: false,
+            spares_live_writer: false,
         }
     }
 
-    fn action(&self) -> Option<Action> {
-        Some(match (self.kind?, self.epoch) {
-            (WorkerKind::Mirror, Some(_)) => Action::ReopenMirror,
-            (WorkerKind::Writer, epoch) if self.journal.is_some() => Action::Append {
-                has_epoch: epoch.is_some(),
+    fn action_on(&self, worker: &Worker) -> Option<Action> {
+        let has_epoch = self.epoch.is_some();
+        Some(match (self.kind?, &self.journal) {
+            (WorkerKind::Mirror, _) if has_epoch => Action::ReopenMirror,
+            (WorkerKind::Writer, Some(journal)) => Action::Append {
+                has_epoch,
+                is_new: !worker.journals.contains_key(journal),
             },
             (kind, _) => Action::OpenAs(kind),
         })
@@ -102,12 +107,14 @@ impl State {
         if !open.revive {
             worker.check_not_removed()?;
         }
-        let kind = open.action().map(|it| self.check_kind(worker, it));
+        let kind = open.action_on(worker).map(|it| self.check_kind(worker, it));
         let kind = kind.transpose()?;
 
         if open.epoch.is_none() {
             self.reopen_survivor(id, changes);
-            self.reset_if_left_out(id, changes);
+            if kind.is_none_or(|it| it.is_member()) {
+                self.reset_if_left_out(id, changes);
+            }
         }
         // Workers open their peers too, so an open does not show that the worker has joined a rollback.
         let created = match self.records_kinds() {
@@ -117,11 +124,8 @@ impl State {
         if let Some(kind) = kind {
             self.change_kind(id, kind, changes);
         }
-        if let Some(journal) = &open.journal
-            && open.epoch.is_none()
-            && self.records_kinds()
-        {
-            self.note_guest_journal(id, journal, changes);
+        if open.kind == Some(WorkerKind::Mirror) {
+            self.note_mirror(id, changes);
         }
         let epoch = self.workers[&id].epoch;
         Ok(Outcome::WorkerOpened { epoch, created })
@@ -156,7 +160,7 @@ impl State {
     }
 }
 
-message! { OpenWorker = pb::OpenWorker { worker, epoch, at_unix_ms, kind, journal, revive } }
+message! { OpenWorker = pb::OpenWorker { worker, epoch, at_unix_ms, kind, journal, revive, spares_live_writer } }
 
 #[cfg(test)]
 mod tests {

@@ -200,10 +200,8 @@ impl State {
         let Some(journal) = self.journals.get(&id) else {
             return false;
         };
-        let is_guest = worker.guest_journals.contains(&journal.name);
         let left_out = point.left_out.get(&id);
         self.is_only_saved(worker, id, point)
-            || is_guest && point.covered(id) == Offset::ZERO
             // A compaction has passed that end.
             || left_out.is_some_and(|end| journal.check_cut(*end).is_err())
     }

@@ -291,7 +291,6 @@ fn records() -> Vec<(&'static str, Vec<u8>)> {
         is_removed_by_operator: false,
         kind: crate::domain::WorkerKind::Member,
         kind_source: pb::KindSource::Unspecified,
-        guest_journals: Default::default(),
         stops: None,
         is_abandoned: false,
     };
@@ -317,7 +316,6 @@ fn records() -> Vec<(&'static str, Vec<u8>)> {
         is_removed_by_operator: true,
         kind: crate::domain::WorkerKind::Wallaroo,
         kind_source: pb::KindSource::Change,
-        guest_journals: ["notes".parse().unwrap()].into(),
         ..retired.clone()
     };
     let with_left_out = Checkpoint {

@@ -128,7 +128,7 @@ impl Recovery {
         for removal in &mut self.removals {
             let rosters = removal.rosters.iter_mut().chain(&mut removal.line);
             lists.extend(rosters.map(|it| &mut it.workers));
-            lists.push(&mut removal.workers);
+            lists.extend([&mut removal.workers, &mut removal.others]);
         }
         lists.extend(self.discards.iter_mut().map(|it| &mut it.workers));
         lists.extend(self.spent.iter_mut().map(|it| &mut it.workers));

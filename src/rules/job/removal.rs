@@ -9,7 +9,8 @@
 use super::{Recovery, Roster, has, sorted};
 use crate::{
     domain::{
-        CheckpointId, JobName, Rejected, TakeoverInfo, WorkerId, rejected::what, wire::message,
+        CheckpointId, JobName, Rejected, TakeoverInfo, WorkerId, WorkerKind, rejected::what,
+        wire::message,
     },
     pb,
     rules::{State, StoreChange, Worker},
@@ -25,6 +26,8 @@ pub(crate) struct Removal {
     pub(super) rosters: Vec<Roster>,
     /// `None` if the job had no recovery line, or a worker has lost that checkpoint since.
     pub(super) line: Option<Roster>,
+    /// The mirrors and plain writers that were removed with the job.
+    pub(super) others: Vec<WorkerId>,
 }
 
 impl Removal {
@@ -55,6 +58,7 @@ impl Recovery {
                 workers: line.workers.clone(),
                 rosters: vec![line.clone()],
                 line: Some(line),
+                others: Vec::new(),
             });
         }
     }
@@ -123,6 +127,10 @@ impl State {
 
         let is_choice_recorded = self.records_kinds();
         let present = self.workers_of(job).filter(|it| it.is_in_roster());
+        let others = self.workers_of(job).filter(|it| {
+            it.is_in_roster() && matches!(it.kind, WorkerKind::Mirror | WorkerKind::Writer)
+        });
+        let others = sorted(others.map(|it| it.id));
         for id in sorted(present.map(|it| it.id)) {
             let (worker, of_job) = self.checkpoints_mut(id);
             of_job.remove_worker(worker);
@@ -153,6 +161,7 @@ impl State {
                     workers,
                     rosters,
                     line,
+                    others,
                 });
             }
             if it.removals.len() > REMOVALS_MAX {
@@ -308,13 +317,8 @@ impl State {
         }
 
         let job = &job.clone();
-        for id in removal.workers.clone() {
-            if self.workers.get(&id).is_some_and(|it| !it.is_in_roster()) {
-                let (worker, of_job) = self.checkpoints_mut(id);
-                worker.unretire();
-                of_job.add_worker(worker);
-                changes.push(StoreChange::Worker(id));
-            }
+        for id in [&*removal.workers, &*removal.others].concat() {
+            self.undo_removal_of(id, changes);
         }
         self.change_recovery(job, changes, |it| {
             let removal = it.removals.remove(place);
@@ -324,6 +328,16 @@ impl State {
                 it.has_lost_line = false;
             }
         });
+    }
+
+    /// Brings back a worker of a job that returns, unless it has expired or is back already.
+    pub(super) fn undo_removal_of(&mut self, id: WorkerId, changes: &mut Vec<StoreChange>) {
+        if self.workers.get(&id).is_some_and(|it| !it.is_in_roster()) {
+            let (worker, of_job) = self.checkpoints_mut(id);
+            worker.unretire();
+            of_job.add_worker(worker);
+            changes.push(StoreChange::Worker(id));
+        }
     }
 
     /// Ends the lines of removed jobs whose checkpoint a worker has lost.
@@ -350,4 +364,4 @@ impl State {
     }
 }
 
-message! { Removal = pb::StoredRemoval { workers, rosters, line } }
+message! { Removal = pb::StoredRemoval { workers, rosters, line, others } }

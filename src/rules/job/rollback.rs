@@ -47,12 +47,7 @@ impl State {
     ) -> Result<Rollback, Refusal> {
         let last = self.recovery(job).rollback.as_ref();
         let named = self.named_checkpoint(job, target)?;
-        // The start of a worker asks with its name.
-        let is_asker = |it: &&Worker| Some(it.name.worker.as_str()) == target.worker.as_deref();
-        if let Some(asker) = self.workers_of(job).find(is_asker) {
-            asker.check_not_removed()?;
-            self.check_kind(asker, Action::GoBack)?;
-        }
+        self.check_asker(job, target.worker.as_deref())?;
         let failed = target.failed_rollback_epoch;
         if let Some(last) = last.filter(|it| failed.is_some_and(|own| own < it.rollback_epoch)) {
             // A restore at that rollback's checkpoint would now discard confirmed ones.
@@ -124,6 +119,16 @@ impl State {
             removal: place.map(|it| it as u64),
             workers,
         })
+    }
+
+    /// Refuses a rollback for the start of a worker that is removed, or is no member.
+    fn check_asker(&self, job: &JobName, name: Option<&str>) -> Result<(), Rejected> {
+        let is_asker = |it: &&Worker| Some(it.name.worker.as_str()) == name;
+        if let Some(asker) = self.workers_of(job).find(is_asker) {
+            asker.check_not_removed()?;
+            self.check_kind(asker, Action::GoBack)?;
+        }
+        Ok(())
     }
 
     /// The checkpoint that a rollback goes to. If that is one of a removed job, also its removal.
@@ -354,6 +359,9 @@ impl State {
             self.end_waits(job, None, by.log_index, changes);
             self.change_recovery(job, changes, |it| removal = Some(it.removals.remove(place)));
         }
+        for id in removal.iter().flat_map(|it| &it.others) {
+            self.undo_removal_of(*id, changes);
+        }
 
         // The other workers keep their bytes for now: they may have nothing to do with the job.
         let others = self.workers_of(job).filter(|it| {
@@ -417,8 +425,8 @@ impl State {
         self.note_retry(job, asker, by.at_unix_ms, changes);
     }
 
-    /// Takes a worker out that has joined after the rollback's checkpoint. One that was a plain writer before
-    /// is that again, because the bytes of a retired worker expire.
+    /// Takes a worker out that has joined after the rollback's checkpoint. One that was a plain writer or a
+    /// mirror before is that again, because the bytes of a retired worker expire.
     fn leave_by_rollback(
         &mut self,
         id: WorkerId,
@@ -426,10 +434,13 @@ impl State {
         changes: &mut Vec<StoreChange>,
     ) {
         let worker = &self.workers[&id];
-        let has_older_bytes =
-            matches!(worker.kind_source, KindSource::Upgrade | KindSource::Change);
-        if has_older_bytes && worker.checkpoints.is_empty() {
-            self.change_kind(id, WorkerKind::Writer, changes);
+        let earlier_kind = match worker.kind_source {
+            KindSource::Upgrade | KindSource::Change => Some(WorkerKind::Writer),
+            KindSource::Mirror => Some(WorkerKind::Mirror),
+            _ => None,
+        };
+        if let Some(kind) = earlier_kind.filter(|_| worker.checkpoints.is_empty()) {
+            self.change_kind(id, kind, changes);
             self.fence_worker(id, by.clone(), changes);
         } else {
             self.retire(id, by.clone(), changes);
@@ -456,10 +467,7 @@ impl State {
             return self.roll_back(id, &point, changes);
         }
         self.drop_checkpoints_after(id, None, changes);
-        let worker = &self.workers[&id];
-        let mut own = worker.journals.clone();
-        own.retain(|name, _| !worker.guest_journals.contains(name));
-        for journal in own.into_values() {
+        for journal in self.workers[&id].journals.clone().into_values() {
             self.cut_journal(journal, Offset::ZERO, changes);
         }
     }

@@ -13,11 +13,11 @@ mod upgrade;
 
 pub(crate) use table::{Action, advice_for_program_command};
 
-use super::{Command, State, StoreChange, Worker};
+use super::{Command, OpenJournal, State, StoreChange, Worker};
 use crate::{
     domain::{
         ClusterVersion, JobName, JournalName, Rejected, RestorePoint, WorkerId, WorkerKind,
-        journal::VOLUME_JOURNAL, limits::JOURNALS_PER_WORKER_MAX,
+        journal::VOLUME_JOURNAL, legacy,
     },
     pb::KindSource,
 };
@@ -61,8 +61,9 @@ impl State {
             is_in_library_job: self.recovery(job).resumes_itself,
             has_bytes: self.has_bytes(worker),
             has_checkpoints: !worker.checkpoints.is_empty(),
-            job_has_checkpoints: self.has_checkpoints(job),
+            has_peers: self.has_checkpoints(job) || self.jobs[job].checkpoints.members() > 1,
             is_in_doubt: worker.kind_source == KindSource::Upgrade && worker.checkpoints.is_empty(),
+            may_be_mirrored: matches!(worker.kind_source, KindSource::Mirror | KindSource::Stored),
         };
         table::rule(action, worker.kind, standing)
     }
@@ -134,6 +135,7 @@ impl State {
         let (job, was_member) = (worker.name.job.clone(), worker.kind.is_member());
         let source = match (was_member == kind.is_member(), self.has_bytes(worker)) {
             (true, _) => worker.kind_source,
+            (false, _) if worker.kind == WorkerKind::Mirror => KindSource::Mirror,
             (false, true) => KindSource::Change,
             (false, false) => KindSource::FirstOpen,
         };
@@ -155,7 +157,7 @@ impl State {
         }
     }
 
-    /// Makes a plain writer a member, because it commits a checkpoint. If the upgrade could not tell what it
+    /// Makes a plain writer or a mirror a member, because it commits a checkpoint. If the upgrade could not tell what it
     /// was, the same holds for its peers, and the job must not complete that checkpoint without them.
     pub(in crate::rules) fn join_by_checkpoint(
         &mut self,
@@ -189,23 +191,26 @@ impl State {
         }
     }
 
-    /// Notes that a plain writer is about to create a journal of a member.
-    pub(in crate::rules) fn note_guest_journal(
+    /// Has the line wait for a mirror that carries an event log of Wallaroo. Its peers would otherwise
+    /// complete their first checkpoint without it.
+    pub(in crate::rules) fn note_event_log(
         &mut self,
         id: WorkerId,
-        journal: &JournalName,
+        open: &OpenJournal,
         changes: &mut Vec<StoreChange>,
     ) {
-        let worker = self.worker_mut(id);
-        if !worker.kind.is_member() || worker.journals.contains_key(journal) {
-            return;
+        let families = legacy::families([(open.journal.journal.as_str(), open.kind, ())]);
+        let is_event_log = families.values().any(|it| !it.logs.is_empty());
+        if is_event_log && self.workers[&id].kind == WorkerKind::Mirror {
+            self.note_found_checkpoint(id, changes);
         }
-        // The writers of these names have never opened their journals.
-        if worker.guest_journals.len() >= JOURNALS_PER_WORKER_MAX {
-            let journals = &worker.journals;
-            worker.guest_journals.retain(|it| journals.contains_key(it));
+    }
+
+    /// Notes that a mirror has opened a worker. If that is a member, a mirror may open it again.
+    pub(in crate::rules) fn note_mirror(&mut self, id: WorkerId, changes: &mut Vec<StoreChange>) {
+        if self.records_kinds() && self.workers[&id].kind == WorkerKind::Member {
+            self.worker_mut(id).kind_source = KindSource::Mirror;
+            changes.push(StoreChange::Worker(id));
         }
-        worker.guest_journals.insert(journal.clone());
-        changes.push(StoreChange::Worker(id));
     }
 }

@@ -12,6 +12,8 @@ pub(crate) enum Action {
     /// A plain writer opens the worker, to append to one journal.
     Append {
         has_epoch: bool,
+        /// The worker does not have that journal yet.
+        is_new: bool,
     },
     /// A job of `job.resume` lists the worker.
     Resume,
@@ -37,9 +39,12 @@ pub(super) struct Standing {
     pub(super) is_in_library_job: bool,
     pub(super) has_bytes: bool,
     pub(super) has_checkpoints: bool,
-    pub(super) job_has_checkpoints: bool,
+    /// The job has checkpoints, or other members that could complete one without this worker.
+    pub(super) has_peers: bool,
     /// The upgrade to version 19 could not tell what the worker is, and it has made no checkpoint since.
     pub(super) is_in_doubt: bool,
+    /// A mirror has written this member, or may have before the servers recorded that.
+    pub(super) may_be_mirrored: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,9 +72,12 @@ const OWN_JOURNALS: &str = "it resumes through a library, and none of its checkp
 const FIXED_MEMBERS: &str = "the members of its job are those that `job.resume` lists; make \
     checkpoints in another job";
 const CUT_BY_ROLLBACK: &str = "a rollback of its job would cut the copies; give the mirror a \
-    worker of its own";
+    worker of its own. If this one is no member at all, say so with `worker open --kind writer`";
 const IS_IN_CHECKPOINTS: &str = "it has checkpoints, so it cannot become a plain writer; choose \
     another worker";
+const NOT_ITS_JOURNAL: &str = "a rollback of its job would empty this new journal, which no \
+    checkpoint covers. Append under another worker's name. If you are that worker, give its epoch \
+    with --epoch";
 const MAKES_NO_CHECKPOINTS: &str = "it makes no checkpoints, and its job's rollbacks leave it \
     alone. `restore` without --at gives its files";
 const GOES_BACK_WITH_JOB: &str = "this command is for the programs of `run`. Use `job stop`, `job \
@@ -78,6 +86,7 @@ const HAS_NO_PROGRAM: &str = "this command is for the programs of `run`. `job st
     worker still, and `restore --copy` gives its files";
 
 /// The first row that matches counts.
+#[rustfmt::skip]
 pub(super) fn rule(action: Action, kind: WorkerKind, it: Standing) -> Rule {
     use Action::{
         AddJournal, Append, CommitCheckpoint, Compact, ControlProgram, FindCheckpoint, GoBack,
@@ -85,7 +94,7 @@ pub(super) fn rule(action: Action, kind: WorkerKind, it: Standing) -> Rule {
     };
     use Rule::{Allow, Become, Refuse};
     let library = it.is_in_library_job;
-    let is_awaited = it.job_has_checkpoints && !it.is_in_doubt;
+    let is_unused = !it.has_bytes && !it.has_checkpoints;
 
     match (kind, action) {
         (Program, OpenAs(Program) | ControlProgram | CommitCheckpoint | FindCheckpoint) => Allow,
@@ -99,11 +108,16 @@ pub(super) fn rule(action: Action, kind: WorkerKind, it: Standing) -> Rule {
         (Mirror | Writer, ControlProgram | OpenAs(Program)) => Refuse(HAS_NO_PROGRAM),
 
         (Member, Append { .. } | OpenAs(Writer | Wallaroo)) if library => Refuse(OWN_JOURNALS),
-        (Member, Append { has_epoch: false }) if it.is_in_doubt => Become(Writer),
-        (Member, ReopenMirror) if library || it.has_checkpoints => Refuse(CUT_BY_ROLLBACK),
-        (Member, OpenAs(Mirror)) if is_awaited => Refuse(CUT_BY_ROLLBACK),
+        (Member, Append { has_epoch: false, .. }) if it.is_in_doubt => Become(Writer),
+        (Member, Append { has_epoch: false, is_new: true }) if it.has_checkpoints => Refuse(NOT_ITS_JOURNAL),
+        (Member, OpenAs(Mirror) | ReopenMirror) if library => Refuse(CUT_BY_ROLLBACK),
+        (Member, OpenAs(Mirror) | ReopenMirror) if it.is_in_doubt || !it.has_peers => Become(Mirror),
+        // A script makes the checkpoints of such a member, with `checkpoint commit`.
+        (Member, OpenAs(Mirror)) if it.may_be_mirrored || is_unused => Allow,
+        (Member, OpenAs(Mirror)) => Refuse(CUT_BY_ROLLBACK),
+        (Member, ReopenMirror) if it.may_be_mirrored || it.has_checkpoints => Allow,
         // A mirror of 0.7.0 has not said what it is.
-        (Member | Writer, OpenAs(Mirror) | ReopenMirror) => Become(Mirror),
+        (Member | Writer, ReopenMirror) | (Writer, OpenAs(Mirror)) => Become(Mirror),
         (Member | Wallaroo, OpenAs(Writer)) if it.has_checkpoints => Refuse(IS_IN_CHECKPOINTS),
         (_, OpenAs(Writer)) => Become(Writer),
         (Member, FindCheckpoint) if !library => Become(Wallaroo),
@@ -113,11 +127,9 @@ pub(super) fn rule(action: Action, kind: WorkerKind, it: Standing) -> Rule {
         (Wallaroo, _) => Allow,
 
         (Writer, Resume) if it.has_bytes => Refuse(HAS_OWN_BYTES),
-        (Writer, OpenAs(Member) | CommitCheckpoint) if library => Refuse(FIXED_MEMBERS),
-        (Writer, Resume | OpenAs(Member) | CommitCheckpoint) => Become(Member),
-        (Writer, GoBack) | (Mirror, GoBack | OpenAs(Member) | CommitCheckpoint) => {
-            Refuse(MAKES_NO_CHECKPOINTS)
-        }
+        (Mirror | Writer, OpenAs(Member) | CommitCheckpoint) if library => Refuse(FIXED_MEMBERS),
+        (Writer, Resume) | (Mirror | Writer, OpenAs(Member) | CommitCheckpoint) => Become(Member),
+        (Mirror | Writer, GoBack) => Refuse(MAKES_NO_CHECKPOINTS),
         (Mirror | Writer, OpenAs(Wallaroo) | FindCheckpoint) if !library => Become(Wallaroo),
         (Mirror | Writer, OpenAs(_) | ReopenMirror | Append { .. } | FindCheckpoint) => Allow,
     }

@@ -15,10 +15,12 @@ use crate::{
 impl State {
     pub(in crate::rules) fn derive_kinds(&mut self, job: &JobName, changes: &mut Vec<StoreChange>) {
         let workers = || self.job(job).into_iter().flatten();
-        let has_committed =
-            workers().any(|it| !it.is_program() && it.checkpoints.values().any(|it| !it.found));
+        let has_committed = |it: &Worker| it.checkpoints.values().any(|it| !it.found);
+        let is_only_registered = |it: &Worker| it.is_in_roster() && it.journals.is_empty();
+        let has_members =
+            workers().any(|it| !it.is_program() && (has_committed(it) || is_only_registered(it)));
         let unrecorded = workers().filter(|it| it.kind_source == KindSource::Unspecified);
-        let derived = unrecorded.map(|it| (it.id, self.derive_kind(it, has_committed)));
+        let derived = unrecorded.map(|it| (it.id, self.derive_kind(it, has_members)));
 
         for (id, (kind, source)) in Vec::from_iter(derived) {
             self.change_kind(id, kind, changes);
@@ -29,13 +31,16 @@ impl State {
             let worker = self.worker_mut(id);
             (worker.kind_source, worker.is_removed_by_operator) = (source, is_removed_by_operator);
             changes.push(StoreChange::Worker(id));
+            if !kind.is_member() {
+                self.forget_left_out(id, changes);
+            }
             self.derive_left_out(id, changes);
         }
     }
 
-    /// `has_committed`: a worker of the job has committed a checkpoint.
-    fn derive_kind(&self, worker: &Worker, has_committed: bool) -> (WorkerKind, KindSource) {
-        let certain = |kind| (kind, KindSource::FirstOpen);
+    /// `has_members`: a worker of the job has committed a checkpoint, or was opened for that.
+    fn derive_kind(&self, worker: &Worker, has_members: bool) -> (WorkerKind, KindSource) {
+        let certain = |kind| (kind, KindSource::Stored);
         let newest = worker.newest_checkpoint();
         let mut families = self.families(worker).into_values();
         let is_in_library_job = self.recovery(&worker.name.job).resumes_itself;
@@ -53,7 +58,10 @@ impl State {
             }
         } else if newest.is_some() || families.any(|it| !it.logs.is_empty()) {
             certain(WorkerKind::Wallaroo)
-        } else if has_committed {
+        } else if self.recovery(&worker.name.job).is_left_out(worker.id) {
+            // A rollback has removed it, and its next open as a member would empty it.
+            (WorkerKind::Writer, KindSource::Change)
+        } else if has_members {
             // It may be about to make its first checkpoint, so the line must go on waiting for it.
             (WorkerKind::Member, KindSource::Upgrade)
         } else {

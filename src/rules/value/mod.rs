@@ -219,7 +219,6 @@ pub(crate) fn encode_leased_worker(worker: &Worker, lease: Option<&Lease>) -> Ve
         kind: (worker.kind_source != KindSource::Unspecified).then(|| worker.kind.to_pb()),
         kind_source: worker.kind_source.into(),
         is_removed_by_operator: worker.is_removed_by_operator,
-        guest_journals: worker.guest_journals.iter().map(Field::to_pb).collect(),
         stops: worker.stops,
         is_abandoned: worker.is_abandoned,
     };
@@ -234,7 +233,6 @@ pub(crate) fn decode_worker(raw: Bytes) -> Result<Worker, CodecError> {
     let stored: pb::StoredWorker = parse(WORKER, raw)?;
     let bad = |e| CodecError::damaged(WORKER, e);
     let kind: Option<WorkerKind> = Field::from_pb(stored.kind)?;
-    let guest_journals = stored.guest_journals.iter().map(|it| it.parse());
     Ok(Worker {
         kind: kind.unwrap_or(match stored.lease {
             Some(_) => WorkerKind::Program,
@@ -242,7 +240,6 @@ pub(crate) fn decode_worker(raw: Bytes) -> Result<Worker, CodecError> {
         }),
         kind_source: stored.kind_source(),
         is_removed_by_operator: stored.is_removed_by_operator,
-        guest_journals: guest_journals.collect::<Result<_, _>>().map_err(bad)?,
         id: WorkerId(stored.id),
         name: WorkerRef {
             job: stored.job.parse().map_err(bad)?,

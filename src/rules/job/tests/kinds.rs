@@ -81,8 +81,32 @@ fn the_line_and_its_rollback_leave_mirrors_and_plain_writers_alone() {
     assert_eq!((it.end_of("logs/monday"), it.end_of("web/events")), (1, 1));
     assert_eq!((it.worker("logs").epoch, it.worker("web").epoch), epochs);
     assert!(is_wrong_kind(it.roll_back_unasked(Some("logs"))));
-    assert!(is_wrong_kind(it.try_make("logs", id("9:9"), "monday")));
     assert!(is_wrong_kind(it.open_as("a", Mirror)));
+}
+
+#[test]
+fn no_mirror_takes_a_member_out_of_a_job_that_could_complete_a_checkpoint_without_it() {
+    let mut it = Job::at(&["a", "b"], 0);
+    it.write("a", "log", 1);
+    assert!(is_wrong_kind(it.open_as("a", Mirror)));
+    it.open_as("b", Mirror).unwrap();
+    assert_eq!(it.worker("b").kind, Member);
+}
+
+#[test]
+fn a_mirror_with_checkpoints_is_a_member_until_a_rollback_discards_them() {
+    let mut it = Job::at(&["a"], 1);
+    it.open_as("logs", Mirror).unwrap();
+    it.make("logs", id("2"), "monday");
+    it.open_as("logs", Mirror).unwrap();
+    assert_eq!(it.worker("logs").kind, Member);
+
+    assert_eq!(it.roll_back_unasked(None), Ok(true));
+    it.expire();
+    assert_eq!(
+        (it.worker("logs").kind, it.end_of("logs/monday")),
+        (Mirror, 1)
+    );
 }
 
 #[test]
@@ -90,15 +114,14 @@ fn a_rollback_cuts_only_what_a_member_has_written_after_the_line() {
     let mut it = Job::at(&["a"], 1);
     it.write("a", "unlisted", 1);
     it.make("a", id("2"), "next");
-    it.produce("a", "notes").unwrap();
+    assert!(is_wrong_kind(it.produce("a", "notes")));
     for journal in ["log", "unlisted", "next", "later"] {
         it.write("a", journal, 1);
     }
 
     assert_eq!(it.roll_back_unasked(None), Ok(true));
-    let ends =
-        ["log", "unlisted", "next", "later", "notes"].map(|name| it.end_of(&format!("a/{name}")));
-    assert_eq!(ends, [1, 1, 1, 0, 1]);
+    let ends = ["log", "unlisted", "next", "later"].map(|name| it.end_of(&format!("a/{name}")));
+    assert_eq!(ends, [1, 1, 1, 0]);
     assert_eq!(it.bench.checkpoints("j/a"), [1, 2]);
 }
 
@@ -194,6 +217,8 @@ fn no_restart_undoes_a_removal() {
     assert_eq!(it.try_open("a", |_| {}), Err(removed("a")));
     assert_eq!(it.roll_back_unasked(None), Ok(true));
     it.open("a");
+    assert_eq!(it.produce("web", "events"), Ok(3));
+    assert_eq!(it.open_as("logs", Mirror), Err(removed("logs")));
 }
 
 #[test]
@@ -239,6 +264,18 @@ fn workers_that_had_no_checkpoint_at_the_upgrade_complete_their_first_one_togeth
     assert_eq!(it.line_number(), None);
     it.all_make(&["b"], "1");
     assert_eq!(it.line_number(), Some(1));
+}
+
+#[test]
+fn a_mirror_that_a_rollback_has_removed_before_the_upgrade_keeps_its_bytes() {
+    let mut it = Job::at_version(ClusterVersion::CONSENT, &["a"], 1);
+    it.open("logs");
+    it.write("logs", "monday", 1);
+    assert_eq!(it.roll_back_unasked(None), Ok(true));
+
+    it.upgrade();
+    it.open_as("logs", Mirror).unwrap();
+    assert_eq!(it.end_of("logs/monday"), 1);
 }
 
 #[test]

@@ -71,8 +71,8 @@ fn only_the_loss_of_confirmed_bytes_is_recorded_and_in_the_journals_of_all_worke
 }
 
 #[test]
-fn a_rollback_to_a_line_that_covers_less_is_a_cut_and_one_that_empties_makes_another_journal() {
-    for (covered, valid) in [(2, Some(Offset(2))), (0, None)] {
+fn a_rollback_to_a_line_that_covers_less_is_a_cut_but_empties_no_confirmed_journal() {
+    for (covered, valid) in [(2, Some(Offset(2))), (0, Some(Offset(4)))] {
         let mut it = Job::at(&["a"], 0);
         it.emit("a", "1", 0);
         it.emit("a", "2", 0);

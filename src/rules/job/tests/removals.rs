@@ -23,8 +23,11 @@ fn tails(it: &Job, workers: &[&str]) -> Vec<u64> {
 fn whatever_one_worker_does_the_job_comes_back_at_its_line() {
     let actions: [fn(&mut Job); 6] = [
         |_| {},
-        |it| it.open("a"),
-        |it| it.all_make(&["a"], "6"),
+        |it| it.revive("a"),
+        |it| {
+            it.revive("a");
+            it.all_make(&["a"], "6");
+        },
         |it| drop(it.accept(&take_over("j/a", None, RestorePoint::Latest))),
         |it| drop(it.accept(&take_over("j/b", None, RestorePoint::Line))),
         |it| it.open("stranger"),
@@ -102,7 +105,7 @@ fn a_job_without_a_line_returns_as_a_whole_too() {
     let mut it = Job::at(&["a", "b"], 0);
     it.all_make(&["a"], "1");
     assert!(it.change(0, Step::Retire(true)));
-    it.open("a");
+    it.revive("a");
     assert_eq!(it.verdict("1"), Verdict::Pending);
 }
 

@@ -98,7 +98,7 @@ fn a_job_that_has_ended_is_in_no_loop_and_counts_anew_when_it_returns() {
         it.crash_thrice("a");
         end(&mut it);
         assert_eq!(it.looping(), None);
-        it.open("b");
+        it.revive("b");
         it.crash("b");
         assert_eq!(it.looping(), None);
     }

@@ -35,7 +35,8 @@ fn a_worker_records_the_stops_since_anything_else_has_fenced_it() {
         assert!(it.change(0, Step::Stopped(false)));
         assert_eq!(it.goes_on_from("a"), None);
 
-        it.open("a");
+        it.revive("a");
+        it.write("a", "log", 1);
         it.stop_and_start();
         assert_eq!(it.goes_on_from("a"), Some(4));
         assert!(!it.worker("a").stops.unwrap().is_first_epoch);

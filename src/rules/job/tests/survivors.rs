@@ -193,7 +193,10 @@ fn only_a_takeover_lets_a_worker_of_a_chosen_state_write() {
         |_| {},
         Job::stop_and_start,
         |it| drop(it.roll_back(|_| {}).unwrap()),
-        |it| it.retire("a"),
+        |it| {
+            it.retire("a");
+            it.revive("a");
+        },
         |it| it.restore_cluster(0),
     ];
     for (nth, step) in steps.into_iter().enumerate() {
