@@ -342,6 +342,8 @@ def open_new_worker(world: World, job: Job, is_of_wallaroo: bool = False) -> Non
     began = now_ms()
     if is_of_wallaroo:
         world.product.append_as_wallaroo(job.name, worker, f"app-{worker}.evlog.journal", "")
+        # The worker keeps its kind, and can then be restored without the rest of Wallaroo's files.
+        world.product.run(f"journal rm {job.name}/{worker}/app-{worker}.evlog.journal --yes").succeeds()
         others.check_kinds(world, job, {worker: "wallaroo"})
     epoch = world.product.run(f"worker open {job.name}/{worker}").succeeds_quietly().json["epoch"]
     world.note_epoch(job, worker, epoch)

@@ -26,9 +26,8 @@ class Other(Enum):
     """The state of a mirror or a plain writer."""
 
     WRITES = auto()
-    # It has outlived its cluster.
+    # It has outlived its cluster, or its job was removed.
     FENCED = auto()
-    REMOVED = auto()
 
 
 @dataclass
@@ -122,12 +121,11 @@ class Job:
     def fence(self) -> None:
         """Ends all processes, and the rollback that they belong to."""
         self.rollback_epoch, self.epochs = None, {}
-        self.others = {name: Other.FENCED if it == Other.WRITES else it for name, it in self.others.items()}
+        self.others = dict.fromkeys(self.others, Other.FENCED)
 
     def remove(self) -> None:
         self.fence()
         self.is_removed = True
-        self.others = dict.fromkeys(self.others, Other.REMOVED)
         self.removed_by_operator |= self.roster
 
 

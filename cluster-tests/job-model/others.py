@@ -20,9 +20,13 @@ def check_bytes(world: World, job: Job) -> None:
         require(found >= len(content), f"{job.name}/{journal} has {found} of its {len(content)} bytes")
 
 
-def check_kinds(world: World, job: Job, expected: dict[str, str]) -> None:
+def kinds_of(world: World, job: Job) -> dict[str, str]:
     listed = world.product.run(f"worker list {job.name}").succeeds().json["workers"]
-    found = {it["worker"].split("/")[1]: it["kind"] for it in listed}
+    return {it["worker"].split("/")[1]: it["kind"] for it in listed}
+
+
+def check_kinds(world: World, job: Job, expected: dict[str, str]) -> None:
+    found = kinds_of(world, job)
     require(expected.items() <= found.items(), f"{job.name} has the kinds {found}, and not {expected}")
 
 
@@ -51,27 +55,28 @@ def add_others(world: World, job: Job) -> None:
 
 def write_beside(world: World) -> None:
     """A mirror or a producer goes on, whatever the members do. Only a removal or a disaster stops it."""
-    job = world.pick_job(lambda it: it.others and not it.is_removed)
+    job = world.pick_job(lambda it: it.others)
     worker, run = world.pick(sorted(job.others)), world.product.run
     name = f"{job.name}/{worker}"
+    if job.is_removed:
+        run(f"journal append {name}/events", "restarted ").is_refused("its job was removed")
+        return
+
     found = run(f"journal read {name}/events").succeeds().stdout
     require(found == job.beside[f"{worker}/events"], f"{name}/events has {found!r}")
 
-    if job.others[worker] == Other.REMOVED:
-        run(f"journal append {name}/events", "restarted ").is_refused("its job was removed")
-    if job.others[worker] != Other.WRITES:
+    if job.others[worker] == Other.FENCED:
         run(f"worker takeover {name}").succeeds()
     write(world, job, worker)
 
 
 def write_to_member(world: World) -> None:
-    """Another program adds a journal to a member, without the member's epoch."""
-    job = world.pick_job(lambda it: it.is_running)
-    worker, began = world.pick(sorted(it for it in job.roster if job.journals[it])), now_ms()
-    journal = f"{worker}/{world.product.new_name('notes')}"
-    world.product.run(f"journal append {job.name}/{journal}", "a note").succeeds_quietly()
-    job.beside[journal] = "a note"
-    world.record(began)
+    """Another program must not add a journal to a member, because the job's next rollback would empty it."""
+    job = world.pick_job(lambda it: it.is_running and it.line)
+    kinds, in_line = kinds_of(world, job), job.complete[job.line] if job.line else {}
+    worker = world.pick(sorted(it for it in job.roster if it in in_line and kinds[it] == "member"))
+    journal = f"{job.name}/{worker}/{world.product.new_name('notes')}"
+    world.product.run(f"journal append {journal}", "a note").is_refused("no checkpoint would cover it")
 
 
 def run_program(world: World, job: Job) -> str:

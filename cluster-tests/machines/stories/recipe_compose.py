@@ -51,6 +51,7 @@ def under_run(n1: Machine, n2: Machine) -> None:
 
 def through_deploy(*hosts: Machine) -> None:
     say("through deploy, as a user other than root")
+    ask("worker open shop/web --revive")
     for it in hosts:
         it.sh("useradd --create-home --groups docker shop; echo user_allow_other >>/etc/fuse.conf")
     Path("shop").mkdir()

@@ -80,7 +80,7 @@ class Interface(WithServers):
         out = f"{self.name}/w/out"
         with self.resume() as worker, worker.open_journal("out") as journal:
             journal.append(b"old")
-        self.assertRaisesRegex(dos.Error, "discard", self.cluster.open_journal, out)
+        self.assertRaisesRegex(dos.Error, "library", self.cluster.open_journal, out)
         self.assertEqual(self.cluster.read(out), b"old")
         with self.resume().open_journal("out") as journal:
             journal.append(b"another")

@@ -201,6 +201,7 @@ async fn every_command_answers_in_json() {
     );
 
     phase("checkpoints: the first worker has two, the second has one");
+    told.done("worker open", &["job/w2"], b"").await;
     for (worker, id, covers) in [
         ("job/w1", "1", "log=5"),
         ("job/w1", "2", "log=10"),

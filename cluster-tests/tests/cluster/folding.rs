@@ -109,6 +109,7 @@ impl Worker {
     pub(crate) async fn is_restored(&self, from: Option<&str>, to: &Path) -> u64 {
         let mut options = RestoreOptions::new(self.name.clone(), to, "test");
         options.from = from.map(str::to_owned);
+        options.consent.fence_primary = true;
         let report = self.client.restore(options, &|_| {}).await.unwrap();
         assert_files(to, &self.files);
         let members = report
@@ -165,7 +166,7 @@ impl Worker {
             .unwrap();
         let mut options = RestoreOptions::new(self.name.clone(), to, "test");
         options.point = RestorePoint::Checkpoint(id(oldest));
-        options.consent.discard = true;
+        (options.consent.discard, options.consent.fence_primary) = (true, true);
         self.client.restore(options, &|_| {}).await.unwrap();
         self.files = self.kept[&oldest].clone();
         self.kept.retain(|number, _| *number <= oldest);

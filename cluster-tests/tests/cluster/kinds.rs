@@ -38,7 +38,7 @@ async fn a_job_goes_on_beside_other_kinds_and_no_restore_ends_a_live_writer_unas
     let produce = "mkdir app; echo order | $dos journal append orders/web/events";
     let _ = sh(&cluster, produce).await.done();
     let mut mirror = tokio::process::Command::from(cli::command_of(cli::binary()));
-    mirror.args(["mirror", "orders/logs", "--journal", "*.log"]);
+    mirror.args(["mirror", "--journal", "*.log", "orders/logs"]);
     mirror.arg(cluster.dir().join("app"));
     mirror.args(["--endpoints", cluster.nodes[1].address()]);
     let mirror = mirror.stdin(Stdio::null()).kill_on_drop(true).spawn();
@@ -74,6 +74,12 @@ async fn a_job_goes_on_beside_other_kinds_and_no_restore_ends_a_live_writer_unas
             .await
             .exits_with(4, &["is running", "--yes"]);
     }
+    let append = sh(
+        &cluster,
+        "$dos journal append orders/logs/events.log </dev/null",
+    )
+    .await;
+    let _ = append.exits_with(4, &["is running"]);
     mirrored(&cluster, "second").await;
     job.wait(worker.checkpoint().await.unwrap()).await.unwrap();
 

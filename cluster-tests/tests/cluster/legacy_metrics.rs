@@ -90,7 +90,10 @@ async fn a_day(cluster: &TestCluster, address: &str, http: &str, dir: &str) {
     let client = LegacyClient::in_dir(address, dir).await;
     let mut stream = client.append(NAME, 1000).await.unwrap();
     let worker = format!("wallaroo/{dir}");
-    let _ = cluster.cli(&["worker", "takeover", &worker]).await.done();
+    let _ = cluster
+        .cli(&["worker", "takeover", &worker, "--yes"])
+        .await
+        .done();
     stream.send(&[7; 10]).await;
     while stream.status(COMMIT_WITHIN).await.is_some() {}
     let fenced = [

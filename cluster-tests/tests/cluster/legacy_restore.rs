@@ -167,7 +167,9 @@ async fn a_legacy_worker_is_restored_by_one_command_and_nothing_is_left_to_do_by
     let old = LegacyClient::in_dir(cluster.nodes[1].legacy_address(), "worker2").await;
     let torn_end = ops_end as u64 + 50;
     let mut old = old.append(&format!("{P}.journal"), torn_end).await.unwrap();
-    let restored = restore(&cluster, &shared, &[]).await.done();
+    let refused = restore(&cluster, &shared, &[]).await;
+    let _ = refused.exits_with(4, &["is running", "--yes"]);
+    let restored = restore(&cluster, &shared, &["--yes"]).await.done();
     let report = restored.json();
     let cut = serde_json::json!([
         {"journal": format!("{P}.evlog.journal"), "at": log_end, "bytes": torn_event.len()},

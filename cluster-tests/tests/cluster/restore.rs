@@ -472,7 +472,7 @@ async fn the_latest_state_of_a_scanned_worker_is_its_newest_checkpoint() {
     assert_eq!(coins("backup restore full scanned/w").await, "50 50\n");
 
     phase("after a takeover, only the records show that the directory was scanned");
-    let _ = sh("$dos worker takeover scanned/w").await.done();
+    let _ = sh("$dos worker takeover scanned/w --yes").await.done();
     assert_eq!(coins("restore scanned/w --copy").await, "50 50\n");
     assert_eq!(coins("restore scanned/w").await, "50 50\n");
     cluster.finish().await;

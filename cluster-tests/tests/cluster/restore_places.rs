@@ -200,7 +200,12 @@ async fn a_long_history_that_was_folded_fits_a_small_disk() {
         }
     }
     let script = format!("mount -t tmpfs -o size=16m none /mnt; {RESTORE}");
-    let restored = with_mounts(&cluster.endpoints(), &script, &["folded", "/mnt/w", ""]).await;
+    let restored = with_mounts(
+        &cluster.endpoints(),
+        &script,
+        &["folded", "/mnt/w", "--yes"],
+    )
+    .await;
     if let Some(restored) = restored {
         let _ = restored.done();
     }

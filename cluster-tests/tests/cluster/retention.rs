@@ -193,6 +193,7 @@ async fn one_wrong_clock_expires_nothing_and_is_reported() {
 async fn a_job_is_restored_without_its_retired_workers_and_as_a_whole_after_its_removal() {
     let cluster = TestCluster::start(3).await;
     for worker in ["a", "b"] {
+        done(&cluster, &["worker", "open", &format!("job/{worker}")]).await;
         append(&cluster, &format!("job/{worker}/log")).await;
     }
     commit(&cluster, "job/a", 1..=3).await;
@@ -208,8 +209,8 @@ async fn a_job_is_restored_without_its_retired_workers_and_as_a_whole_after_its_
 
     phase("one that was opened by mistake is retired; each time it comes, the line waits for it");
     let both = r#""job/a" "0:2", "job/b" "0:2""#;
-    for to in ["first", "second"] {
-        let opened = done(&cluster, &["worker", "open", "job/typo"]).await;
+    for (to, flags) in [("first", &[][..]), ("second", &["--revive"])] {
+        let opened = done(&cluster, &[&["worker", "open", "job/typo"], flags].concat()).await;
         assert_eq!(opened["created"], true, "{opened}");
         done(&cluster, &["worker", "rm", "job/typo", "--yes"]).await;
         assert_eq!(restored(to).await, both);
@@ -236,6 +237,7 @@ async fn a_job_is_restored_without_its_retired_workers_and_as_a_whole_after_its_
 async fn a_worker_that_is_removed_no_longer_holds_the_line_back_and_can_return() {
     let mut cluster = TestCluster::start(3).await;
     for worker in ["a", "b"] {
+        done(&cluster, &["worker", "open", &format!("job/{worker}")]).await;
         append(&cluster, &format!("job/{worker}/log")).await;
     }
     commit(&cluster, "job/a", 1..=3).await;

@@ -103,7 +103,12 @@ async fn job_of_two() -> TestCluster {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rotation_with_prune_keeps_the_recovery_line_and_one_with_rm_warns() {
     let cluster = job_of_two().await;
-    append(&cluster, "job/w1/new", "two").await;
+    let begun = pipeline(
+        &cluster,
+        "printf two | $dos journal append job/w1/new --epoch 1",
+    )
+    .await;
+    let _ = begun.done();
     let _ = dos(&cluster, "checkpoint commit job/w1 2 old=0 --epoch 1")
         .await
         .done();

@@ -279,7 +279,14 @@ async fn what_55a07e0_has_stored_opens_whole_and_stays_so() {
 async fn open_whole(archive: &str, age: Duration) -> (TestCluster, Value) {
     let mut cluster = open(archive, Some(age)).await;
     let expected = std::fs::read(cluster.dir().join("expected.json")).unwrap();
-    let expected: Value = serde_json::from_slice(&expected).unwrap();
+    let mut expected: Value = serde_json::from_slice(&expected).unwrap();
+    // The upgrade moves this line on, which `kinds::assert_derived` checks.
+    let jobs = expected.pointer_mut("/listed/jobs/jobs");
+    for job in jobs.and_then(Value::as_array_mut).into_iter().flatten() {
+        if job["job"] == "wallaroo" {
+            job.as_object_mut().unwrap().remove("line");
+        }
+    }
     assert_whole(&cluster, &expected).await;
 
     phase("start the nodes again");

@@ -148,6 +148,11 @@ pub(crate) async fn assert_derived(cluster: &TestCluster) {
         )
         .await
     };
+    eventually("the cluster has version 19", SETTLE_WITHIN, async || {
+        let found = kinds("feed").await;
+        check(found == "feed/p1=writer\n", || found.clone())
+    })
+    .await;
     assert_eq!(
         kinds("feed library wallaroo").await,
         "feed/p1=writer library/producer=writer library/w1=member wallaroo/bench=writer \

@@ -311,7 +311,7 @@ async fn what_does_not_continue_the_clusters_journal_is_refused_and_the_rest_is_
 
     phase("a takeover ends the mirror, which says who it was");
     let mut mirror = mirror;
-    let taken = cluster.cli(&["worker", "takeover", "job/w"]).await;
+    let taken = cluster.cli(&["worker", "takeover", "job/w", "--yes"]).await;
     let _ = taken.done();
     fine.grow(1);
     assert_eq!(mirror.ended().await, 4, "{}", mirror.said());

@@ -102,7 +102,7 @@ async fn a_host_without_standby_waits_for_the_start_and_failures_are_reported() 
     a.fails(
         "$BIN worker open shop/other; $BIN worker stop shop/other",
         4,
-        &["not a worker of `dos-cluster run`"],
+        &["is for the programs of `run`", "`job stop`"],
     )
     .await;
     let line = format!(

@@ -114,8 +114,8 @@ async fn a_corrupt_object_costs_only_its_worker_and_leaves_no_recovery_line() {
     };
     sh(&host, &format!("make 1 a b; {}", logs("old"))).await;
     caught_up(&cluster).await;
-    let large =
-        "for job in j logs; do head -c1M /dev/urandom | $BIN journal append $job/b/table; done";
+    let large = "head -c1M /dev/urandom | $BIN journal append logs/b/table
+        head -c1M /dev/urandom | $BIN journal append j/b/table --epoch $($BIN worker open j/b)";
     sh(&host, large).await;
     caught_up(&cluster).await;
     sh(

@@ -465,6 +465,7 @@ async fn a_command_during_a_slow_repair_keeps_its_effect() {
         given.exits_with(0, "").await;
         if order == "rm --yes" {
             slow.exits_with(4, "worker rm").await;
+            b.sh("$BIN worker open shop/db --revive").await;
             continue;
         }
         if order == "stop" {

@@ -153,7 +153,7 @@ async fn a_time_is_in_reach_or_refused_with_the_reason_and_a_backup_has_it_too()
     let rewind = "$BIN job rewind gone --at saved --yes";
     b.fails(rewind, 4, &["bring each removed worker back"])
         .await;
-    let back = format!("{run} true; {rewind} >&2; {run} cat /srv/gone/f");
+    let back = format!("$BIN worker open gone/w --revive >&2; {rewind} >&2; {run} cat /srv/gone/f");
     assert_eq!(b.sh(&back).await, "old\n");
     cluster.finish().await;
 }

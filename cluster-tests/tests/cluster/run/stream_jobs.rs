@@ -317,8 +317,10 @@ async fn a_corrupt_state_of_a_job_replaces_no_other_and_the_older_ones_are_prune
         sh(&host, &format!("make {id} a b")).await;
         caught_up(&cluster).await;
     }
-    host.sh("head -c1M /dev/urandom | $BIN journal append j/a/table")
-        .await;
+    host.sh(
+        "head -c1M /dev/urandom | $BIN journal append j/a/table --epoch $($BIN worker open j/a)",
+    )
+    .await;
     caught_up(&cluster).await;
 
     // Later uploads must not change the archive while it is being copied.
