@@ -61,7 +61,7 @@ async fn a_lock_is_freed_by_fin_and_rst_at_once_and_statuses_come_soon() {
     phase("a takeover ends the old stream before anything more of it lands");
     let mut stream = stream;
     let _ = cluster
-        .cli(&["worker", "takeover", "wallaroo/w"])
+        .cli(&["worker", "takeover", "wallaroo/w", "--yes"])
         .await
         .done();
     stream.send(b"late bytes of the old incarnation").await;
