@@ -246,8 +246,13 @@ impl State {
             Some(own) if own.is_in_roster() => has(&last.waiting, own.id),
             Some(own) => has(&last.retired, own.id),
             None => {
+                // A worker may have joined, made a checkpoint and left again.
+                let members = self.workers_of(job).filter(|it| it.kind.is_member());
+                let mut made = members.filter_map(newest);
+                let is_later = |id: CheckpointId| id.rollback_epoch >= last.rollback_epoch;
                 last.waiting == last.workers
                     && last.workers == sorted(self.roster_of(job).map(|it| it.id))
+                    && !(self.records_kinds() && made.any(is_later))
             }
         }
     }
